@@ -1,7 +1,10 @@
 """A package index in a directory, with small wheels."""
 
+import base64
 import hashlib
+import io
 import shutil
+import tarfile
 import zipfile
 
 WHEEL = "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
@@ -14,7 +17,11 @@ def list_files(name, version, source="", *, requires=(), extra_files=None):
     info = f"{name}-{version}.dist-info"
     files = {f"{name}/__init__.py": f"VERSION = {version!r}\n{source}", **(extra_files or {})}
     files |= {f"{info}/METADATA": metadata, f"{info}/WHEEL": WHEEL}
-    return files | {f"{info}/RECORD": "".join(f"{path},,\n" for path in files)}
+    return files | {f"{info}/RECORD": "".join(f"{path},sha256={digest(text)},\n" for path, text in files.items())}
+
+
+def digest(text):
+    return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode().rstrip("=")
 
 
 def write_files(directory, files):
@@ -38,6 +45,22 @@ class Index:
                 archive.writestr(path, text)
         return self._write_page(wheel)
 
+    def add_source(self, name, version, backend=""):
+        """Publish a source archive with its own build backend, and return its hash."""
+        file = self.directory / name / f"{name}-{version}.tar.gz"
+        file.parent.mkdir(exist_ok=True)
+        members = {
+            "PKG-INFO": f"Metadata-Version: 2.2\nName: {name}\nVersion: {version}\n",
+            "pyproject.toml": '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]',
+            "backend.py": backend,
+        }
+        with tarfile.open(file, "w:gz") as archive:
+            for path, text in members.items():
+                member = tarfile.TarInfo(f"{name}-{version}/{path}")
+                member.size = len(text.encode())
+                archive.addfile(member, io.BytesIO(text.encode()))
+        return self._write_page(file)
+
     def add_wheel(self, source):
         """Publish an existing wheel."""
         project = self.directory / source.name.partition("-")[0].replace("_", "-").lower()
@@ -46,8 +69,8 @@ class Index:
         self._write_page(project / source.name)
 
     def _write_page(self, wheel):
-        """List the wheels of a wheel's project, and return its hash."""
-        hashes = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in wheel.parent.glob("*.whl")}
+        """List the files of a wheel's project, and return its hash."""
+        hashes = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in wheel.parent.glob("*-*")}
         links = (f'<a href="{file}#sha256={digest}">{file}</a>' for file, digest in hashes.items())
         (wheel.parent / "index.html").write_text("\n".join(links))
         return hashes[wheel.name]

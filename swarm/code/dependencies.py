@@ -1,183 +1,176 @@
-"""The lock of a bundle, from a script's metadata, the project's lock file or the installed versions."""
+"""The lock of a bundle: what the project declares, and what the program uses, as it is installed."""
 
 from __future__ import annotations
 
-import contextlib
-import hashlib
-import importlib.metadata
-import os
-import re
-import subprocess
-import sys
-import tempfile
-import tomllib
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
+from urllib.parse import urlsplit
 
+import attrs
 import msgspec
-import uv
-from packaging.requirements import InvalidRequirement, Requirement
+from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_version
 
 from swarm.code.bundle import Lock
+from swarm.code.declarations import Declaration, read_declaration
+from swarm.code.indexes import Indexes, NoSolution
+from swarm.code.releases import Release, compare_release
+from swarm.code.resolution import Resolver
+from swarm.code.usage import list_loaded_extras, list_required
+from swarm.content.environment import PYTHONS
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
+from swarm.net.interruption import ThreadGroup
 
 __all__: list[str] = []
 
-OWN_DISTRIBUTION: Final = "task-swarm"
-#: The oldest version that a worker may have.
-OLDEST_PYTHON: Final = "3.11"
-INSTALLED: Final = "the installed versions"
-_METADATA_HINT: Final = "list the packages that workers need in a PEP 723 block at the top of the script"
-#: From PEP 723.
-_METADATA: Final = re.compile(r"(?m)^# /// script$\s(?P<content>(^#(| .*)$\s)+)^# ///$")
+#: The number of releases that are compared with their index at once.
+_MAX_COMPARISONS: Final = 16
 
 
-def build_lock(file: Path | None, imported: Collection[Distribution]) -> tuple[Lock, str]:
-    """Return a lock, and the name of its source.
+@attrs.frozen(kw_only=True)
+class Dependencies:
+    """The packages of a bundle.
+
+    Attributes:
+        source: Where the lock comes from, such as ``uv.lock``.
+        as_files: The distributions that have no wheel, and are sent with the code instead.
+        pythons: The supported versions of Python that the project allows.
+    """
+
+    lock: Lock
+    source: str
+    as_files: tuple[Distribution, ...]
+    pythons: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+    @property
+    def names(self) -> frozenset[str]:
+        return frozenset(package.name for package in self.lock.packages) | {one.name for one in self.as_files}
+
+
+def collect_dependencies(
+    file: Path | None, imported: Collection[Distribution], optional: Collection[Distribution]
+) -> Dependencies:
+    """Decide how each package reaches workers.
 
     Args:
         file: The module of the function, if that belongs to the project.
         imported: The distributions that the code imports.
+        optional: Further distributions. They are locked if an index has them, and are never sent as files.
 
     Raises:
-        ConfigurationError: The dependencies cannot be installed from an index.
+        ConfigurationError: Workers cannot get the program's packages.
     """
+    indexes = Indexes(Path.cwd() if file is None else file.parent)
     try:
-        if file is not None:
-            if (metadata := _read_metadata(file)) is not None:
-                return _lock_script(file, metadata), f"the metadata in {file.name}"
-            if (lock_file := _find_lock_file(file)) is not None:
-                return _read_lock_file(lock_file), lock_file.name
-        return _lock_installed(imported), INSTALLED
-    except (tomllib.TOMLDecodeError, InvalidRequirement, msgspec.ValidationError) as exc:
+        declared = Declaration() if file is None else read_declaration(file, indexes)
+        return _collect(declared, imported, optional, indexes)
+    except (ValueError, msgspec.ValidationError) as exc:
         raise ConfigurationError(f"the dependencies of {file} are invalid: {exc}") from None
 
 
-def _read_metadata(file: Path) -> dict[str, Any] | None:
-    match = _METADATA.search(file.read_text(encoding="utf-8-sig", errors="replace"))
-    if match is None:
-        return None
-    return tomllib.loads("\n".join(line[2:] for line in match["content"].splitlines()))
-
-
-def _lock_script(file: Path, metadata: Mapping[str, Any]) -> Lock:
-    """Resolve a script's dependencies, to the installed versions if it allows those."""
-    sources = metadata.get("tool", {}).get("uv", {}).get("sources", {})
-    requirements = []
-    for requirement in map(Requirement, msgspec.convert(metadata.get("dependencies", []), list[str])):
-        name = normalize_name(requirement.name)
-        if name == OWN_DISTRIBUTION:
-            continue
-        if requirement.url or name in map(normalize_name, sources):
-            raise _build_source_error(name, file.name)
-        requirements.append(str(requirement))
-    lock = _resolve(requirements, [_list_pins(), []])
-    return msgspec.structs.replace(lock, requires_python=msgspec.convert(metadata.get("requires-python"), str | None))
-
-
-def _lock_installed(imported: Collection[Distribution]) -> Lock:
-    names = {distribution.name for distribution in imported}
-    names.update(*map(_list_loaded_extras, imported))
-    return _resolve(sorted(names - {OWN_DISTRIBUTION}), [_list_pins()])
-
-
-def _list_loaded_extras(distribution: Distribution) -> set[str]:
-    """Return the optional dependencies that this program uses, as pandas uses pyarrow if that is installed."""
-    texts = importlib.metadata.PathDistribution(distribution.directory).requires or ()
-    names = {normalize_name(re.split(r"[^\w.-]", text)[0]) for text in texts if "extra" in text.partition(";")[2]}
-    installed = list_installed()
-    optional = (installed[name] for name in names & installed.keys())
-    return {one.name for one in optional if one.is_loaded and not one.is_from_source}
-
-
-def _list_pins() -> list[str]:
-    """Return a constraint for each installed version. Public indexes have no local versions, such as ``2.9+cpu``."""
-    versions = {name: one.version.partition("+")[0] for name, one in sorted(list_installed().items())}
-    return [f"{name}=={version}" for name, version in versions.items() if re.fullmatch(r"\d[\w.!]*", version)]
-
-
-def _resolve(requirements: Sequence[str], choices: Iterable[Sequence[str]]) -> Lock:
-    """Lock requirements with the first list of constraints that allows it, for as many Python versions as possible."""
-    if not requirements:
-        return Lock()
-    pythons = dict.fromkeys((OLDEST_PYTHON, f"{sys.version_info.major}.{sys.version_info.minor}"))
-    attempts = [(constraints, python) for constraints in choices for python in pythons]
-    cache = _get_cache_file(msgspec.json.encode([requirements, attempts]))
-    with contextlib.suppress(OSError, msgspec.DecodeError):
-        return msgspec.json.decode(cache.read_bytes(), type=Lock)
-    for constraints, python in attempts:
-        try:
-            lock = _compile(requirements, constraints, python)
-        except ConfigurationError as exc:
-            error = exc
-            continue
-        with contextlib.suppress(OSError):  # a partly written file is invalid, and will be replaced
-            cache.parent.mkdir(parents=True, exist_ok=True)
-            cache.write_bytes(msgspec.json.encode(lock))
-        return lock
-    raise error
-
-
-def _get_cache_file(key: bytes) -> Path:
-    home = Path(os.path.expanduser(os.environ.get("XDG_CACHE_HOME") or "~/.cache"))
-    return home / OWN_DISTRIBUTION / "locks" / f"{hashlib.sha256(key).hexdigest()}.json"
-
-
-def _compile(requirements: Sequence[str], constraints: Sequence[str], python: str) -> Lock:
-    with tempfile.TemporaryDirectory() as directory:
-        Path(directory, "requirements.in").write_text("\n".join(requirements), encoding="utf-8")
-        Path(directory, "constraints.txt").write_text("\n".join(constraints), encoding="utf-8")
-        command = ["pip", "compile", f"{directory}/requirements.in", f"--constraints={directory}/constraints.txt"]
-        command += ["--universal", "--no-build", f"--python={sys.executable}", f"--python-version={python}"]
-        return _parse_lock(_export(command), "the index")
-
-
-def _find_lock_file(file: Path) -> Path | None:
-    for directory in file.parents:
-        for name in ("uv.lock", "pylock.toml"):
-            if (directory / name).is_file():
-                return directory / name
-        if (directory / ".git").exists() or (directory / "pyproject.toml").exists():
-            break
-    return None
-
-
-def _read_lock_file(file: Path) -> Lock:
-    if file.name != "uv.lock":
-        return _parse_lock(file.read_text(encoding="utf-8-sig"), file.name)
-    command = ["export", f"--project={file.parent}", "--frozen", "--no-dev", f"--prune={OWN_DISTRIBUTION}"]
-    return _parse_lock(_export(command), file.name)
-
-
-def _export(arguments: Sequence[str]) -> str:
-    """Run a uv command that prints a lock in the format of PEP 751."""
-    command = [uv.find_uv_bin(), *arguments, "--format=pylock.toml", "--quiet", "--color=never"]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", check=False)
-    if done.returncode:
-        raise ConfigurationError(f"uv cannot lock the code's dependencies:\n{done.stderr.strip()}", hint=_METADATA_HINT)
-    return done.stdout
-
-
-def _parse_lock(text: str, source: str) -> Lock:
-    packages = []
-    document = tomllib.loads(text)
-    for entry in document.get("packages", ()):
-        name = normalize_name(entry.get("name", ""))
-        if name == OWN_DISTRIBUTION or "directory" in entry or "vcs" in entry:  # their modules are sent instead
-            continue
-        if "archive" in entry:
-            raise _build_source_error(name, source)
-        hashes = {wheel.get("hashes", {}).get("sha256") for wheel in entry.get("wheels", ())} - {None}
-        packages.append(
-            {"name": name, "version": entry.get("version"), "hashes": sorted(hashes), "marker": entry.get("marker")}
-        )
-    return msgspec.convert({"packages": packages, "groups": document.get("default-groups", ())}, Lock)
-
-
-def _build_source_error(name: str, source: str) -> ConfigurationError:
-    return ConfigurationError(
-        f"{source} takes {name} from a URL or a path, but workers install only from their own indexes",
-        hint="use a release; or remove it from the dependencies and install it here, so that its modules are sent",
+def _collect(
+    declared: Declaration, imported: Collection[Distribution], optional: Collection[Distribution], indexes: Indexes
+) -> Dependencies:
+    required = list_required([*imported, *_list_declared(declared)])
+    if declared.source is None:
+        optional = {*optional, *list_loaded_extras(imported)}
+    used = list_required(optional) | required
+    excluded = {name for name, one in used.items() if one.is_from_source or one.name != name}
+    wanted = {name: one for name, one in used.items() if name not in excluded}
+    if declared.available:
+        releases = _extend_lock(declared, wanted, excluded, Resolver(indexes))
+    else:
+        releases = _resolve(declared, wanted, excluded, Resolver(indexes))
+    chosen = {release.name: release for release in releases if release.applies(declared.groups)}
+    unlocked = [wanted[name] for name in sorted(wanted.keys() & required.keys() - chosen.keys())]
+    return Dependencies(
+        lock=Lock(tuple(map(Release.to_package, releases)), groups=declared.groups),
+        source=declared.source or "the installed versions",
+        as_files=tuple(one for one in unlocked if one.is_pure),
+        pythons=_list_pythons(declared.requires_python),
+        warnings=(*declared.warnings, *_check_unlocked(unlocked, declared), *_compare(chosen, wanted, indexes)),
     )
+
+
+def _list_declared(declared: Declaration) -> list[Distribution]:
+    """Return those of a script's dependencies that are installed."""
+    names = {normalize_name(Requirement(text).name) for text in declared.requirements}
+    return [one for one in list_installed().values() if one.name in names]
+
+
+def _extend_lock(
+    declared: Declaration, wanted: Mapping[str, Distribution], excluded: Collection[str], resolver: Resolver
+) -> list[Release]:
+    """Return the releases of a lock file, and those that the program uses beyond its defaults."""
+    locked = [release for release in declared.locked if release.name not in excluded]
+    missing = wanted.keys() - {release.name for release in locked if release.applies(declared.groups)}
+    releases = [release for release in locked if release.name not in missing]
+    for release in declared.available:
+        if release.name in missing and _is_same_version(release, wanted[release.name]):
+            releases.append(msgspec.structs.replace(release, marker=None))
+            missing.remove(release.name)
+    return [release for release in releases if release.has_wheel] + resolver.find_installed(missing)
+
+
+def _resolve(
+    declared: Declaration, wanted: Mapping[str, Distribution], excluded: Collection[str], resolver: Resolver
+) -> list[Release]:
+    """Return the installed releases, those that they need on other platforms, and those that a script declares."""
+    found = resolver.find_installed(wanted)
+    names = sorted(release.name for release in found)
+    excluded = {*excluded, *wanted}.difference(names)
+    if declared.requirements:  # a script may accept another version of a package that cannot be sent
+        excluded -= {name for name, one in wanted.items() if not one.is_pure}
+    try:
+        releases = resolver.resolve([*declared.requirements, *names], excluded, may_change=bool(declared.requirements))
+    except NoSolution:
+        if declared.requirements:
+            raise
+        return found  # pip and conda can install versions that conflict
+    return [release for release in releases if release.has_wheel]
+
+
+def _check_unlocked(distributions: Sequence[Distribution], declared: Declaration) -> Iterator[str]:
+    for one in distributions:
+        if one.is_pure or not one.list_files():
+            continue
+        cause = f"{one.name} {one.version}, because it is compiled, and no index has a wheel of it for Linux"
+        if declared.source is None:
+            hint = "install a version that has one; or if calls do not need it, import it in the main block"
+            raise ConfigurationError(f"workers cannot install {cause}", hint=hint)
+        yield f"Workers will lack {cause}."
+
+
+def _compare(releases: Mapping[str, Release], used: Mapping[str, Distribution], indexes: Indexes) -> Iterator[str]:
+    """Yield the differences between what workers install and what this program has."""
+    names = []
+    for name, release in sorted(releases.items()):
+        if "+" in release.version:
+            location = urlsplit(release.wheels[0].url).hostname or release.wheels[0].url
+            yield f"PyPI does not have {name} {release.version}. Workers need the index at {location} in uv's settings."
+        if name in used and _is_same_version(release, used[name]):
+            names.append(name)
+        if name in used and canonicalize_version(release.version) != canonicalize_version(used[name].version):
+            yield f"Workers install {name} {release.version}, but this program has {used[name].version}."
+    with ThreadGroup() as threads:  # unlike an executor, this works while the program exits
+        for start in range(0, len(names), _MAX_COMPARISONS):
+            batch = names[start : start + _MAX_COMPARISONS]
+            checks = [partial(compare_release, releases[name], used[name], indexes) for name in batch]
+            futures = [threads.submit(check, "pool_compare") for check in checks]
+            yield from filter(None, (future.result() for future in futures))
+
+
+def _is_same_version(release: Release, installed: Distribution) -> bool:
+    versions = (installed.version, installed.version.partition("+")[0])
+    return canonicalize_version(release.version) in map(canonicalize_version, versions)
+
+
+def _list_pythons(requirement: str) -> tuple[str, ...]:
+    """Return the supported minor versions of which any release meets a requirement."""
+    allowed = SpecifierSet(requirement)
+    return tuple(minor for minor in PYTHONS if any(f"{minor}.{patch}" in allowed for patch in range(50)))

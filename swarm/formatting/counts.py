@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from swarm.formatting.terminal import escape_line
+
 __all__: list[str] = []
 
 MAX_NAMES: Final = 3
@@ -22,3 +24,11 @@ def list_names(names: Sequence[str]) -> str:
 def format_counts(counts: Mapping[str, int]) -> str:
     """List the first few counts by name, as in ``attic (12) and cellar (1)``."""
     return list_names([f"{name} ({count:,})" for name, count in counts.items()]) if counts else ""
+
+
+def format_list(heading: str, items: Sequence[str], limit: int = 50) -> str:
+    """Return a heading with an indented line for each of the first items, which may have any characters."""
+    lines = [heading, *map(escape_line, items[:limit])]
+    if len(items) > limit:
+        lines.append(f"and {len(items) - limit:,} more")
+    return "\n  ".join(lines)

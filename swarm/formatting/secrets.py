@@ -1,8 +1,12 @@
-"""Recognition of passwords, tokens and keys in text."""
+"""Recognition of passwords, tokens and keys in text and in files."""
 
 from __future__ import annotations
 
+import codecs
+import os
 import re
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Final
 
 __all__: list[str] = []
@@ -31,6 +35,22 @@ _IN_MESSAGE: Final = (
 )
 MASK: Final = "***"
 
+#: Each begins with a literal, which makes the search fast. Code that only mentions a PEM header does not match.
+_PRIVATE_KEYS: Final = (
+    re.compile(rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"),
+    re.compile(rb"Private-Lines: \d"),  # PuTTY
+    re.compile(rb"AGE-SECRET-KEY-1[A-Z0-9]{58}"),
+)
+_KEY_NAME: Final = re.compile(r"(?i).+\.(env|jks|kdbx|key|p12|pem|pfx|ppk)|id_(dsa|ecdsa|ed25519|rsa)")
+_CREDENTIAL_NAME: Final = re.compile(
+    r"(?i)\.env(rc|[._-](?!dist|example|sample|template).+)?|[._]netrc|\.(git-credentials|htpasswd|my\.cnf|npmrc"
+    r"|pgpass|pypirc|s3cfg)|\.(aws|azure|docker|git|gnupg|kube|ssh)|\.?(credentials|secrets?)(\.(ini|json|toml|ya?ml))?"
+    r"|secrets\.py|(client_secret.*|kaggle|token)\.json"
+)
+_READ_BYTES: Final = 1024 * 1024
+#: More than a match of ``_PRIVATE_KEYS`` takes.
+_OVERLAP_BYTES: Final = 512
+
 
 def is_sensitive_name(name: str) -> bool:
     """Return whether a parameter, header or key with this name is likely to hold a secret."""
@@ -49,3 +69,49 @@ def mask_secrets(line: str) -> str:
         for match in reversed([*pattern.finditer(line)]):
             line = line[: match.start("value")] + MASK + line[match.end("value") :]
     return line
+
+
+def has_private_key(data: bytes) -> bool:
+    return any(pattern.search(data) for pattern in _PRIVATE_KEYS)
+
+
+def is_credential_name(name: str) -> bool:
+    """Return whether a file or directory with this name usually holds passwords or tokens."""
+    return _CREDENTIAL_NAME.fullmatch(name) is not None
+
+
+def is_key_file(path: Path) -> bool:
+    """Return whether a path is a file that has the name of a key, or a private key anywhere in it."""
+    if not path.is_file():
+        return False
+    if _KEY_NAME.fullmatch(path.name):
+        return True
+    with path.open("rb") as file:
+        is_utf16 = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        window = b""
+        while data := file.read(_READ_BYTES):
+            window = window[-_OVERLAP_BYTES:] + (data.replace(b"\0", b"") if is_utf16 else data)
+            if has_private_key(window):
+                return True
+    return False
+
+
+def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
+    """Yield the private files and directories at or below a path, each with the reason. Links are followed."""
+    visited = set()
+    pending = [top]
+    while pending:
+        path = pending.pop()
+        target = Path(os.path.realpath(path)) if path.is_symlink() else path
+        is_named = is_credential_name(path.name) or is_credential_name(target.name)
+        if is_named:
+            yield path, "it may have credentials"
+        elif any(map(is_key_file, {path, target})):
+            yield path, "it looks like a key"
+        if not path.is_dir() or path.name == ".git" or path.resolve() in visited:
+            continue
+        visited.add(path.resolve())
+        if (path / "pyvenv.cfg").is_file():  # its packages have certificates, and keys for their tests
+            yield path, "it is a virtual environment"
+        else:
+            pending += sorted(path.iterdir(), reverse=True)

@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+import base64
+import csv
 import functools
+import hashlib
 import json
 import re
 import sys
+from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+from urllib.parse import unquote, urlsplit
 
 import attrs
 
 __all__: list[str] = []
 
 SITE_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages"})
+_COMPILED: Final = re.compile(r"\.(dll|dylib|pyd|so(\.\d+)*)$")
+#: Installed files that are not part of a package: scripts, bytecode and metadata.
+_NOT_IMPORTED: Final = re.compile(r"^(/|\.\./)|\.pyc$|^[^/]+\.(dist|egg)-info(/|$)")
 
 
 @attrs.frozen
@@ -31,13 +39,30 @@ class Distribution:
         except OSError:
             return ""
 
+    def list_files(self) -> Mapping[str, str]:
+        """Return its modules and data files below its entry of ``sys.path``, each with its recorded hash, if any."""
+        return _read_files(self, self.directory.stat().st_mtime_ns)
+
+    def list_top_names(self) -> list[str]:
+        """Return the names of its top-level modules, for a distribution whose files are not listed."""
+        return self.read("top_level.txt").split() or [self.name.replace("-", "_")]
+
     @property
     def is_loaded(self) -> bool:
         """True if this process has imported one of its modules, whose name may differ, as PyYAML has ``yaml``."""
-        files = (line.partition(",")[0] for line in self.read("RECORD").splitlines())
-        modules = (file.removesuffix(".py").removesuffix("/__init__") for file in files if file.endswith(".py"))
-        names = {self.name.replace("-", "_"), *(module.replace("/", ".") for module in modules)}
-        return any(name in sys.modules for name in names)
+        modules = (file.partition(".")[0].removesuffix("/__init__") for file in self.list_files())
+        return any(module.replace("/", ".") in sys.modules for module in modules)
+
+    @property
+    def is_pure(self) -> bool:
+        """True if it has files, and none of them is compiled."""
+        files = self.list_files()
+        return bool(files) and not any(map(_COMPILED.search, files))
+
+    @property
+    def is_repackaged(self) -> bool:
+        """True if conda or the operating system has installed it. They build releases anew, and may patch them."""
+        return self.read("INSTALLER").strip() in ("conda", "debian", "rpm") or not (self.directory / "RECORD").exists()
 
     @property
     def is_from_source(self) -> bool:
@@ -46,11 +71,14 @@ class Distribution:
         return "dir_info" in origin or "vcs_info" in origin
 
     @property
-    def is_from_archive(self) -> bool:
-        """True if it was installed from a wheel or another archive, which may differ from an index's release."""
-        return "archive_info" in self._read_origin()
+    def editable_directory(self) -> Path | None:
+        """The directory of its project, if it is installed in editable mode."""
+        origin = self._read_origin()
+        if not origin.get("dir_info", {}).get("editable"):
+            return None
+        return Path(unquote(urlsplit(origin["url"]).path))
 
-    def _read_origin(self) -> dict[str, object]:
+    def _read_origin(self) -> dict[str, Any]:
         if self.read("INSTALLER").strip() == "conda":  # it records the directory in which the package was built
             return {}
         return dict(json.loads(self.read("direct_url.json") or "{}"))
@@ -67,16 +95,63 @@ def list_installed() -> dict[str, Distribution]:
 
 def find_provider(root: Path, file: Path) -> Distribution | None:
     """Return the distribution that has installed a module's file below an entry of ``sys.path``."""
-    relative = file.relative_to(root)
-    top = relative.parts[0].partition(".")[0]
-    candidates = sorted(_list_directory(root), key=lambda candidate: candidate.name != normalize_name(top))
-    for candidate in candidates:
-        if record := candidate.read("RECORD"):
-            if f"\n{relative.as_posix()}," in f"\n{record}":
-                return candidate
-        elif candidate.name == normalize_name(top) or top in candidate.read("top_level.txt").split():
-            return candidate  # Debian's packages have no list of files
-    return None
+    path = file.relative_to(root).as_posix()
+    top = re.split("[./]", path)[0]
+    candidates = [one for one in _list_directory(root) if _may_provide(one, top) and path in one.list_files()]
+    if len(candidates) <= 1:
+        return next(iter(candidates), None)
+    shared = set.intersection(*(set(candidate.list_files()) for candidate in candidates))
+    return min(candidates, key=lambda candidate: _count_overwritten(candidate, shared))
+
+
+def _may_provide(distribution: Distribution, top: str) -> bool:
+    """Rule out most distributions without parsing their lists of files."""
+    record = _read_record(distribution)
+    return not record or record.startswith(top) or f"\n{top}" in record
+
+
+@functools.cache
+def _read_record(distribution: Distribution) -> str:
+    return distribution.read("RECORD")
+
+
+def _count_overwritten(distribution: Distribution, paths: Collection[str]) -> int:
+    count = 0
+    for path, recorded in distribution.list_files().items():
+        file = distribution.directory.parent / path
+        if path in paths and file.is_file():
+            digest = base64.urlsafe_b64encode(hashlib.sha256(file.read_bytes()).digest()).decode().rstrip("=")
+            count += recorded != f"sha256={digest}"
+    return count
+
+
+@functools.cache
+def _read_files(distribution: Distribution, _modified_ns: int) -> Mapping[str, str]:
+    files = {row[0]: row[1] for row in csv.reader(distribution.read("RECORD").splitlines()) if len(row) > 1}
+    if not files:
+        files = dict.fromkeys(_list_conda_files(distribution) or _search_files(distribution), "")
+    return {path: digest for path, digest in files.items() if not _NOT_IMPORTED.search(path)}
+
+
+def _list_conda_files(distribution: Distribution) -> list[str]:
+    """Read conda's own list, for a package that was built without pip."""
+    marker = f"site-packages/{distribution.directory.name}"
+    for file in distribution.directory.parent.glob(f"../../../conda-meta/*-{distribution.version}-*.json"):
+        paths = json.loads(file.read_bytes()).get("files", ())
+        if any(marker in path for path in paths):
+            return [path.partition("site-packages/")[2] for path in paths if "site-packages/" in path]
+    return []
+
+
+def _search_files(distribution: Distribution) -> list[str]:
+    """Find the files of a distribution that lists none, like those of Debian."""
+    root = distribution.directory.parent
+    names = set(map(normalize_name, distribution.list_top_names()))
+    found = []
+    for top in root.iterdir():
+        if normalize_name(top.name.partition(".")[0]) in names:
+            found += [top, *top.rglob("*")]
+    return [path.relative_to(root).as_posix() for path in found if path.is_file()]
 
 
 def _list_directory(root: Path) -> tuple[Distribution, ...]:

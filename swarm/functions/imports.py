@@ -64,14 +64,14 @@ def list_modules(locations: Iterable[Location], others: Iterable[Module] = ()) -
     found: dict[str, Module] = {}
     pending = list(others)
     for location in locations:
-        pending += [locate_script(location)] if location.is_script else _resolve(location.module)
+        pending += [locate_script(location)] if location.is_script else resolve_import(location.module)
     names: set[str] = set()
     while pending:
         module = pending.pop()
         if found.setdefault(module.name, module) is module and module.distribution is None:
             new_names = set(_list_imported_names(module)) - names
             names |= new_names
-            pending += (imported for name in sorted(new_names) for imported in _resolve(name))
+            pending += (imported for name in sorted(new_names) for imported in resolve_import(name))
     return dict(sorted(found.items()))
 
 
@@ -105,25 +105,26 @@ def identify(name: str, spec: ModuleSpec) -> Module | None:
     file = Path(os.path.abspath(spec.origin))
     if file.is_relative_to(_STANDARD_LIBRARY) and SITE_DIRECTORIES.isdisjoint(file.parts):
         return None
-    parents = name.split(".") if spec.submodule_search_locations is not None else name.split(".")[:-1]
+    parents = name.split(".") if file.name.startswith("__init__.") else name.split(".")[:-1]
     path = Path(*parents, file.name)
     provider = find_provider(file.parents[len(parents)], file) if len(parents) < len(file.parents) else None
     return Module(name, file, path, None if provider is None or provider.is_from_source else provider)
 
 
-def _resolve(name: str) -> Iterator[Module]:
-    """Yield the modules that an import statement runs, down to the first one of a distribution."""
+def resolve_import(name: str) -> Iterator[Module]:
+    """Yield the modules that an import statement runs. Of each distribution, only the first one counts."""
     parts = name.split(".")
     if parts[0] in (OWN_PACKAGE, *sys.builtin_module_names) or not all(parts):
         return
+    distribution = None
     for end in range(1, len(parts) + 1):
         prefix = ".".join(parts[:end])
         if (spec := find_spec(prefix)) is None:
             return
-        if (module := identify(prefix, spec)) is not None:
+        module = identify(prefix, spec)
+        if module is not None and (distribution is None or module.distribution not in (None, distribution)):
+            distribution = module.distribution
             yield module
-            if module.distribution is not None:
-                return
 
 
 def _list_imported_names(module: Module) -> Iterator[str]:

@@ -60,6 +60,7 @@ class PendingCall:
     Attributes:
         draft: What to send, or None once it has been sent.
         task_id: None until the root has accepted the task.
+        replaced: Its earlier tasks, if it has been repeated.
     """
 
     number: int
@@ -68,6 +69,7 @@ class PendingCall:
     draft: Draft | None
     future: CallFuture[Any]
     task_id: TaskId | None = None
+    replaced: tuple[TaskId, ...] = ()
 
 
 def unwrap_call(

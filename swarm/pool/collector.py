@@ -15,6 +15,7 @@ import msgspec
 from swarm.api.references import match_job
 from swarm.client import Client
 from swarm.content.calls import Call, is_call
+from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
 from swarm.functions.definitions import define_plain, get_definition, name_module
 from swarm.model import JobId, TaskId
@@ -58,14 +59,16 @@ class Collector:
         job = match_job(client.jobs(), job, is_change=False) or job
         client.job(job)  # the list of an unknown job is empty
         routes: dict[str, Route] = {}
-        calls: list[tuple[int, TaskId, Route]] = []
+        calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
         for view in client.tasks(job=job):
             call = _read_call(view)
             if call.function not in routes:
                 routes[call.function] = _find_route(call, self._swarm)
-            calls.append((call.number, view.id, routes[call.function]))
-        calls.sort(key=lambda call: call[0])
-        waiting = {task: (_create_future(task), route) for _, task, route in calls}
+            key = (call.number, call.function, call.arguments)
+            if key not in calls or calls[key][0] < view.id:  # a call that was repeated has several tasks
+                calls[key] = (view.id, routes[call.function])
+        ordered = (calls[key] for key in sorted(calls, key=lambda key: key[0]))
+        waiting = {task: (_create_future(task), route) for task, route in ordered}
         futures = [future for future, _ in waiting.values()]
         if waiting:
             self._start(partial(self._receive, client, job, waiting), futures)

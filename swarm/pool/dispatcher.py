@@ -28,7 +28,7 @@ from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
 from swarm.pool.swarms import Session, SharedSwarm
 from swarm.process.idle import close_idle
-from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
+from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
 __all__: list[str] = []
 
@@ -122,9 +122,13 @@ class Dispatcher:
 
         self._check_open()
         run = self.connected.result(get_remaining_s()).run
+
+        def check_and_upload() -> ContentRef:
+            self._swarm.check_upload(source)
+            return run.client.upload_input(run.job, source)
+
         with ThreadGroup() as threads:
-            upload = threads.submit(partial(run.client.upload_input, run.job, source), "pool_upload")
-            return upload.result(get_remaining_s())
+            return threads.submit(check_and_upload, "pool_upload").result(get_remaining_s())
 
     def close(self) -> None:
         """Accept no more calls, and stop when the last one has finished."""
@@ -342,7 +346,7 @@ class Dispatcher:
         return bool(self._unsent or self._cancelled or self._is_stopping or self._is_finished())
 
     def _is_finished(self) -> bool:
-        if self._is_detaching and not (self._unsent_bytes or self._cancelled):
+        if self._is_detaching and not (self._unsent or self._unsent_bytes or self._cancelled):
             return True
         return self._is_closed and not self._pending
 
@@ -356,7 +360,7 @@ class Dispatcher:
         while self._unsent and len(batch) < MAX_TASKS_PER_SUBMISSION:
             call = self._unsent.popleft()
             batch.append(call)
-            size_bytes += call.draft.estimate_task_bytes() if call.draft else 0
+            size_bytes += call.draft.estimate_task_bytes() if call.draft else MAX_TASK_BYTES
             uploads += _measure(call) > MAX_INLINE_BYTES
             if size_bytes >= MAX_BATCH_BYTES or uploads == MAX_UPLOADS:
                 break
@@ -383,6 +387,9 @@ class Dispatcher:
         for call in batch:
             if call.draft is not None:
                 builds[call] = partial(session.tasks.build, call.draft, call.number)
+            else:
+                call.route = call.route.refresh()
+                builds[call] = partial(session.tasks.rebuild, call)
             if _measure(call) > MAX_INLINE_BYTES and len(batch) > 1:
                 with self._changed:
                     builds[call] = self._threads.submit(builds[call], "pool_upload").result
@@ -409,7 +416,13 @@ class Dispatcher:
 
     def _deliver(self, session: Session, result: Result) -> None:
         call = self._pending.get(result.meta.get(NUMBER_KEY, -1))
-        if call is None:
+        if call is None or result.task in call.replaced:
+            return
+        if call.route.review(result):
+            with self._changed:
+                call.replaced += (result.task,)
+                self._unsent.append(call)
+                self._changed.notify_all()
             return
         if result.reason in call.route.fatal_reasons:
             raise call.route.read_failure(result)

@@ -21,7 +21,7 @@ from swarm.api.profile import has_login
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.errors import ConfigurationError, TaskError
-from swarm.functions.definitions import get_definition, name_module
+from swarm.functions.definitions import define_plain, get_definition, name_module
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, Settle, TaskId
 from swarm.pool.calls import CallBuilder, unwrap_call
@@ -29,6 +29,7 @@ from swarm.pool.collector import Collector
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.mapping import start_map
+from swarm.pool.notices import Notices
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, check_not_importing, count_processes, open_session
 from swarm.pool.waiting import FIRST_RESPONSE_S, limit_wait, run_before
 from swarm.wire import AcceptedBy
@@ -204,7 +205,8 @@ class Pool(Executor):
     def put(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> InputFile:
         """Upload a file or a directory, and return a handle that can be passed to any number of this pool's calls.
 
-        A function receives the handle as a read-only ``pathlib.Path``. Each worker downloads the content once.
+        A function receives the handle as a read-only ``pathlib.Path``. Each worker downloads the content once. A
+        directory is sent whole, after a warning that names its keys and credentials.
 
         Args:
             path: The file or directory.
@@ -222,6 +224,21 @@ class Pool(Executor):
             dispatcher, _ = self._start(swarm, name_module(vars(sys.modules["__main__"])))
         self._wait_for_connection(dispatcher, timeout)
         return calls.add_file(InputFile.for_path(dispatcher.upload(file, deadline), file))
+
+    def list_code(self, fn: Callable[..., object]) -> list[Path]:
+        """Return the files that would be sent with a function's calls, and log the same warnings. Nothing is sent.
+
+        Raises:
+            ConfigurationError: The code cannot be sent.
+        """
+        from swarm.code.packing import collect_project  # other pools need none of its imports
+
+        functions = [unwrap_call(one, (), {})[0] for one in (fn, self._processes.initializer) if one is not None]
+        definitions = [get_definition(function) or define_plain(function) for function in functions]
+        project = collect_project([definition.location for definition in definitions], self._included)
+        for warning in (*project.warnings, *project.dependencies.warnings):
+            Notices().add(warning)
+        return sorted(project.files.values())
 
     def get_future(self, id: TaskId) -> CallFuture[Any]:  # noqa: A002 -- named after the future's attribute
         """Return a future for a call that any pool of the same requester has submitted, given its ``future.id``.

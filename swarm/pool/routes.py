@@ -69,6 +69,8 @@ class Route:
     warns_of_tuples: bool = False
     local: LocalCall | None = None
     code: SentCode | None = None
+    #: The labels that workers need beside those of the pool.
+    labels: tuple[str, ...] = ()
     #: The modules or globals that workers compare with their own.
     stamps: Stamps | ContentRef | None = None
 
@@ -86,6 +88,14 @@ class Route:
         arguments = self.codec.encode_arguments(self.name, args, kwargs, Encoding.JSON_IF_SMALL)
         self._report_tuples(arguments)
         return arguments
+
+    def refresh(self) -> Self:
+        """Return the route that a call takes if it is sent now."""
+        return self
+
+    def review(self, _result: Result, /) -> bool:
+        """Inspect a finished call, and return whether it should be repeated instead of delivered."""
+        return False
 
     def deliver(self, result: Result, future: CallFuture[Any], stream: Callable[[Cid], Iterator[bytes]]) -> None:
         """Finish a future. ``stream`` downloads a file that the function has returned."""

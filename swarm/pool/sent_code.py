@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import logging
-import tempfile
 import time
 from collections.abc import Container, Sequence
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 import attrs
 import msgspec
 
-from swarm.client import Client
+from swarm.client import Client, Result
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, Location, SentCode, name_kind
+from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.formatting.sizes import format_bytes
 from swarm.functions.definitions import Definition
 from swarm.functions.imports import locate_script
 from swarm.functions.source import list_guarded_globals
@@ -27,16 +26,17 @@ from swarm.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, TaskId
 from swarm.pool.calls import Draft, PendingCall
+from swarm.pool.notices import Notices
 from swarm.pool.routes import InstalledRoute, Route, format_worker_command
+from swarm.wire import MAX_REQUIRED_LABELS
 
 if TYPE_CHECKING:
-    from swarm.code.packing import Project
+    from swarm.pool.bundles import Bundle
 
 __all__: list[str] = []
 
 #: The time between checks while no worker could run a function.
 CHECK_INTERVAL_S: Final = 0.5
-_MAX_LISTED_FILES: Final = 5
 
 _log = logging.getLogger("swarm.pool")
 
@@ -46,9 +46,24 @@ class SentRoute(Route):
     """The route of a function whose code travels with its calls."""
 
     kind: str = CODE_KIND
+    #: None for the calls of another pool.
+    bundle: Bundle | None = None
+
+    def refresh(self) -> Self:
+        if self.bundle is None or self.code is None or self.code.bundle == self.bundle.ref:
+            return self
+        return attrs.evolve(self, code=msgspec.structs.replace(self.code, bundle=self.bundle.ref))
+
+    def review(self, result: Result) -> bool:
+        return self.bundle is not None and self.code is not None and self.bundle.review(result, self.code.bundle)
 
     def describe_no_worker(self, _definition: Definition, labels: Sequence[str], _unmet: TaskId | None) -> str:
         command = format_worker_command("--accept-code", labels)
+        if self.labels and self.code is not None:
+            return (
+                f"No worker with Python {self.code.python} accepts your code, so {self.name}() is waiting.\n"
+                f"To start one, run:\n  uv python install {self.code.python}\n  {command}"
+            )
         return f"No worker accepts your code, so {self.name}() is waiting. To start one, run:\n  {command}"
 
     def describe_differences(self, _worker: str) -> tuple[str, str]:
@@ -74,7 +89,7 @@ class Router:
         #: The route of each function, followed by that of the initializer, if any.
         self._routes: Final[dict[int, list[Route] | SwarmError]] = {}
         self._next_checks: Final[dict[int, float]] = {}
-        self._announced: Final[set[str]] = set()
+        self._notices: Final = Notices()
 
     def check_allowed(self, draft: Draft) -> None:
         """Raise ``ConfigurationError`` if a call needs its code to be sent, which the operator does not allow."""
@@ -106,7 +121,7 @@ class Router:
             return False
         if isinstance(routes, SwarmError):
             raise routes.with_traceback(None)
-        call.route = draft.route = routes[0]
+        call.route = draft.route = routes[0].refresh()
         if draft.initializer is not None:
             draft.initializer = attrs.evolve(draft.initializer, route=routes[1])
         return True
@@ -137,15 +152,24 @@ class Router:
 
     def _count_workers(self, definitions: Sequence[Definition]) -> tuple[int, int]:
         """Return the numbers of workers that accept the code, and that offer the function."""
-
-        def count(kind: str, version: str | None) -> int:
-            labels, trusted = self._options.labels, self._options.trusted_only
-            support = self._client.kind_support(kind, labels=labels, version=version, trusted=trusted)
-            return 0 if support is None else support.workers
-
         if not all(definition.is_task for definition in definitions):
-            return count(CODE_KIND, None), 0
-        return count(CODE_KIND, None), count(name_kind(definitions[0].name), definitions[0].version)
+            return self._count(CODE_KIND), 0
+        return self._count(CODE_KIND), self._count(name_kind(definitions[0].name), definitions[0].version)
+
+    def _count(self, kind: str, version: str | None = None, labels: Sequence[str] = ()) -> int:
+        labels = (*self._options.labels, *labels)
+        support = self._client.kind_support(kind, labels=labels, version=version, trusted=self._options.trusted_only)
+        return 0 if support is None else support.workers
+
+    def _choose_python(self, allowed: Sequence[str]) -> tuple[str, tuple[str, ...]]:
+        """Return the version to ask for, and its label if that keeps calls from workers that the project excludes."""
+        if allowed == PYTHONS or OWN_PYTHON not in allowed or len(self._options.labels) == MAX_REQUIRED_LABELS:
+            return OWN_PYTHON, ()
+        for version in dict.fromkeys((OWN_PYTHON, *allowed)):
+            labels = (PYTHON_LABEL_PREFIX + version,)
+            if matching := self._count(CODE_KIND, labels=labels):
+                return version, labels if matching < self._count(CODE_KIND) else ()
+        return OWN_PYTHON, ()
 
     def _compare_modules(self, definitions: Sequence[Definition]) -> list[Route]:
         stamps = list_stamps([definition.location for definition in definitions]) if self._is_root_current else {}
@@ -157,20 +181,19 @@ class Router:
         return [attrs.evolve(routes[0], stamps=sent), *routes[1:]]
 
     def _send_code(self, definitions: Sequence[Definition]) -> list[Route]:
-        from swarm.code.packing import collect_project  # other pools need none of its imports
+        from swarm.code.packing import collect_project  # other pools need none of their imports
+        from swarm.pool.bundles import Bundle
 
         try:
             project = collect_project([definition.location for definition in definitions], self._included)
-            with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
-                project.write(Path(directory))
-                bundle = self._client.upload_input(self._job, Path(directory))
+            bundle = Bundle(definitions[0].name, project, partial(self._client.upload_input, self._job), self._notices)
         except OSError as exc:
             raise ConfigurationError(f"the code cannot be read: {exc}") from exc
-        for message in (_describe_bundle(project, bundle), *project.warnings):
-            if message not in self._announced:
-                self._announced.add(message)
-                _log.warning("%s", message)
-        routes = [SentRoute.for_function(one, code=_describe_code(one, bundle)) for one in definitions]
+        python, labels = self._choose_python(project.dependencies.pythons)
+        routes = [
+            SentRoute.for_function(one, code=_describe_code(one, bundle.ref, python), bundle=bundle, labels=labels)
+            for one in definitions
+        ]
         return self._add_stamps(routes, _stamp_globals(definitions, project.modules))
 
 
@@ -187,23 +210,8 @@ def _stamp_globals(definitions: Sequence[Definition], modules: Container[str]) -
     return {key: stamp_value(value) for key, value in values.items() if key not in skipped}
 
 
-def _describe_code(definition: Definition, bundle: ContentRef) -> SentCode:
+def _describe_code(definition: Definition, bundle: ContentRef, python: str) -> SentCode:
     location = definition.location
     main_file = locate_script(location).path.name if location.is_script else None
     in_bundle = Location(location.module, location.name, main_file, location.is_script)
-    return SentCode(bundle=bundle, location=in_bundle, version=definition.version)
-
-
-def _describe_bundle(project: Project, bundle: ContentRef) -> str:
-    paths = sorted(map(str, project.files))
-    listed = ", ".join(paths[:_MAX_LISTED_FILES])
-    if len(paths) > _MAX_LISTED_FILES:
-        listed += f" and {len(paths) - _MAX_LISTED_FILES} more"
-    lines = [f"Sending code to the workers ({format_bytes(bundle.size_bytes)}):"]
-    if paths:
-        lines.append(f"{number_of(len(paths), 'file')}: {listed}")
-    if names := {package.name for package in project.lock.packages}:
-        lines.append(f"a list of {number_of(len(names), 'package')}, from {project.lock_source}")
-    if project.argv:
-        lines.append("the command line, which the code reads")
-    return "\n  ".join([*lines, f"version {bundle.cid}"])
+    return SentCode(bundle=bundle, location=in_bundle, version=definition.version, python=python)

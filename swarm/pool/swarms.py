@@ -30,6 +30,7 @@ from swarm.jobs.runner import Run, open_run
 from swarm.local import LocalClient, LocalSettings, describe_large_directory, open_local
 from swarm.model import Cid
 from swarm.pool.calls import CallBuilder, Draft
+from swarm.pool.notices import warn_of_secrets
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
 from swarm.pool.sent_code import Router
 from swarm.pool.starter import Ending, Starter
@@ -112,6 +113,9 @@ class SharedSwarm:
         draft.initializer = self._initializer
         draft.max_calls_per_child = self._processes.max_calls_per_child
 
+    def check_upload(self, path: Path) -> None:
+        warn_of_secrets(path)
+
     def connect(self, resources: ExitStack) -> Client:
         """Return the client for a job. Closing ``resources`` releases it."""
         self._client = self._given_client or resources.enter_context(_PatientClient(self._environment))
@@ -179,6 +183,9 @@ class LocalSwarm(SharedSwarm):
             definition = one.definition
             local = LocalCall(starter=self._starter.address, location=definition.location, version=definition.version)
             one.route = attrs.evolve(one.route, local=local)
+
+    def check_upload(self, path: Path) -> None:
+        """Accept any file, because none leaves this machine."""
 
     def connect(self, resources: ExitStack) -> Client:
         client = self._reuse_or_open()

@@ -18,7 +18,7 @@ from swarm.errors import UnsupportedValue
 from swarm.functions.paths import sign_arguments
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId
-from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft
+from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
 from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, NewTask, Requires
 from swarm.wire.workers import KindSupport
 
@@ -52,10 +52,23 @@ class TaskBuilder:
             kind=draft.route.kind,
             spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, MAX_INLINE_BYTES)),
             meta={NUMBER_KEY: number},
-            requires=Requires(labels=self._options.labels, versions=versions),
+            requires=Requires(labels=(*self._options.labels, *draft.route.labels), versions=versions),
             reward_wei=str(self._options.reward_wei),
             max_attempts=draft.route.get_attempts(definition) or DEFAULT_ATTEMPTS,
             max_run_s=definition.timeout_s,
+        )
+
+    def rebuild(self, call: PendingCall) -> NewTask:
+        """Return a copy of a call's last task with the code of its route. Only the root has kept its arguments."""
+        task = self._client.task(call.replaced[-1])
+        return NewTask(
+            kind=task.kind,
+            spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
+            meta=task.meta,
+            requires=task.requires,
+            reward_wei=str(self._options.reward_wei),
+            max_attempts=task.max_attempts,
+            max_run_s=call.definition.timeout_s,
         )
 
     def _build_spec(self, draft: Draft, arguments: Encoded, number: int, max_inline_bytes: int) -> Call:

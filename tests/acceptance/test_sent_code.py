@@ -4,6 +4,7 @@ import errno
 import importlib
 import io
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -12,7 +13,6 @@ import textwrap
 from pathlib import Path
 
 import msgspec
-import numpy as np
 import pytest
 
 import swarm
@@ -20,7 +20,7 @@ from swarm.client import Client
 from swarm.content.calls import CODE_KIND, Call, Location, SentCode
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
-from swarm.wire import NewTask
+from swarm.wire import NewTask, Requires
 from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_pool import failure, result
 from tests.package_index import Index, list_files, write_files
@@ -79,19 +79,27 @@ class Lab:
     def add_key(self, name):
         return self.operate("keys", "add", "requester", name, "--allow-code")
 
-    def start_worker(self, name, *options):
+    def start_worker(self, name, *options, **variables):
         environment = {**self.index.environment, "HOME": str(self.home), "OWNERS_VARIABLE": SECRET}
+        environment |= {"UV_PYTHON_DOWNLOADS": "never", "PATH": "/usr/bin:/bin", **variables}
         return self.scene.worker(self.root, "--p2p", "off", "--processes", "2", *options, name=name, env=environment)
 
     def connect(self, name="alice"):
         return self.scene.closing.enter_context(Client(self.root.url, self.keys[name]))
 
-    def run_program(self, script, *arguments):
+    def run_program(self, script, *arguments, **variables):
         environment = {"SWARM_URL": self.root.url, "SWARM_KEY": self.keys["alice"], **self.index.environment}
         environment |= {"PYTHONPATH": f"{PROJECT}:{script.parent}/site", "HOME": str(script.parent / "home")}
+        environment |= {"PIP_CONFIG_FILE": os.devnull, **variables}
         command = [sys.executable, str(script), *arguments]
         return subprocess.run(
-            command, env=environment, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False
+            command,
+            cwd=script.parent,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=TEST_TIMEOUT_S,
+            check=False,
         )
 
 
@@ -121,7 +129,8 @@ def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
     for version in ("1.0", "2.0"):
         lab.index.add("tinymath", version, "import tinybase", requires=["tinybase"])
     lab.index.add("tinybase", "1.0")
-    write_files(tmp_path / "site", list_files("tinymath", "1.0"))
+    write_files(tmp_path / "site", list_files("tinymath", "1.0", "import tinybase"))
+    write_files(tmp_path / "site", list_files("tinybase", "1.0"))
     files = {"analysis.py": ANALYSIS, "rates.py": "FACTOR = 2", "offset.txt": "100", "only_for_plots.py": ""}
     write_files(tmp_path, {**files, ".env": "TOKEN=1", "unrelated.py": ""})
 
@@ -223,11 +232,9 @@ def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
 
 
 def test_errors_of_code_that_expects_its_own_machine_have_a_remedy(pool, functions, capsys):
-    assert "include=" in failure(pool.submit(functions.read, "words.txt")).__notes__[0]
     assert "swarm.File" in failure(pool.submit(functions.write, "out.txt")).__notes__[0]
-    assert "as an argument" in failure(pool.submit(functions.get_variable, "TOKEN")).__notes__[0]
-    assert "import the value's package" in str(failure(pool.submit(functions.greet, np.zeros(3))))
-    assert result(pool.submit(functions.write, Path("/tmp/out.txt"))) == Path("/tmp/out.txt")
+    temporary = Path(result(pool.submit(functions.get_variable, "TMPDIR")), "out.txt")
+    assert result(pool.submit(functions.write, temporary)) == temporary
     assert "stays on the worker" in capsys.readouterr().err
 
 
@@ -317,15 +324,16 @@ def build_archive(members):
     return stream.getvalue() + bytes(2 * tarfile.BLOCKSIZE)
 
 
-def run_bundle(client, members=None, lock=None, source="def f(): return 1"):
+def run_bundle(client, members=None, lock=None, source="def f(): return 1", labels=(), **fields):
     """Run ``job.f()`` from a bundle that no pool has checked."""
     files = {"code": None, "code/job.py": source.encode(), **(members or {})}
     archive = build_archive({**files, "lock.json": json.dumps(lock or {}).encode()})
     with swarm.Pool(client=client) as pool:
         pool.put(__file__)  # creates the job
-        code = SentCode(bundle=client.upload_input(pool.job, archive), location=Location("job", "f"))
+        code = SentCode(bundle=client.upload_input(pool.job, archive), location=Location("job", "f"), **fields)
         spec = msgspec.to_builtins(Call(function="job.f", number=0, arguments="[[],{}]", code=code))
-        (task,) = client.submit([NewTask(kind=CODE_KIND, spec=spec, max_attempts=1)], job=pool.job).tasks
+        new = NewTask(kind=CODE_KIND, spec=spec, max_attempts=1, requires=Requires(labels=labels))
+        (task,) = client.submit([new], job=pool.job).tasks
         future = pool.get_future(task)
         future.exception(TEST_TIMEOUT_S)
         return future
@@ -362,6 +370,58 @@ def test_a_package_runs_nothing_outside_the_sandbox(lab):
     source = "import hooked\ndef f(): return hooked.VERSION"
     assert result(run_bundle(lab.connect(), lock=lock_package("hooked", digest), source=source)) == "1.0"
     assert not marker.exists()
+
+
+def test_no_build_script_runs_on_a_worker(lab):
+    marker = lab.scene.directory / "built"
+    digest = lab.index.add_source("unbuilt", "1.0", f"open({str(marker)!r}, 'w')")
+    assert "no usable wheels" in str(failure(run_bundle(lab.connect(), lock=lock_package("unbuilt", digest))))
+    assert not marker.exists()
+
+
+def test_a_failed_build_does_not_reveal_the_hash_of_the_owners_package(lab):
+    client = lab.connect()
+    digest = lab.index.add("internal", "1.0")
+    future = run_bundle(client, lock=lock_package("internal", "0" * 64))
+    assert "Hash mismatch" in str(failure(future))
+    assert digest[:16] not in repr(client.result(client.task(future.id)))
+
+
+def test_planted_secrets_stay_out_of_a_bundle_and_put_names_them(lab, tmp_path):
+    planted = "planted" * 8
+    key = "-----BEGIN RSA " + f"PRIVATE KEY-----\n{planted}"
+    secrets = {"app/signing.py": repr(key), "conf/deploy": key, "conf/.env": planted, "conf/.netrc": planted}
+    ignored = {"app/settings_local.py": planted, "conf/prod/token.json": planted}
+    rules = {".gitignore": "token.json", "conf/.gitignore": "!prod/", "home/.config/git/ignore": "*_local.py"}
+    job = """
+        import os, sys, app, swarm
+        def f():
+            return open("conf/public.txt").read()
+        if __name__ == "__main__":
+            with swarm.Pool(include=["conf"]) as pool:
+                print(*map(os.path.relpath, pool.list_code(f)), pool.job)
+                print(pool.put(".").is_directory if sys.argv[1:] else pool.submit(f).result())
+    """
+    files = {"job.py": textwrap.dedent(job), "app/__init__.py": "", "conf/public.txt": "public" * 8}
+    write_files(tmp_path, files | secrets | ignored | rules)
+    subprocess.run(["git", "init", "--quiet", tmp_path], check=True)
+
+    done = lab.run_program(tmp_path / "job.py")
+    assert done.stdout == f"app/__init__.py conf/public.txt job.py None\n{'public' * 8}\n", done.stderr
+    assert all(f"  {name}: " in done.stderr for name in secrets | ignored)
+    # The root encrypts its copy. The worker's has the same CID.
+    stored = [
+        file.read_bytes() for top in (lab.root.data, lab.worker.data) for file in top.rglob("*") if file.is_file()
+    ]
+    assert any(b"public" * 8 in data for data in stored)
+    assert not any(planted.encode() in data for data in stored)
+
+    warning = lab.run_program(tmp_path / "job.py", "put").stderr.partition("put() is sending")[2]
+    assert {line.split(":")[0].strip() for line in warning.splitlines()[1:-1]} == {
+        *secrets,
+        ".git",
+        "conf/prod/token.json",
+    }
 
 
 def test_a_failed_build_reaches_the_caller_with_its_cause(lab):

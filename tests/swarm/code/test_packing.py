@@ -1,57 +1,17 @@
-"""The selection of a bundle's files and packages."""
+"""The selection of a bundle's files."""
 
-import importlib
+import json
 import os
-import subprocess
+import random
 import sys
 
 import pytest
-import uv
 
-from swarm.code.packing import collect_project
-from swarm.content.calls import Location
 from swarm.errors import ConfigurationError
-from tests.package_index import Index, list_files, write_files
+from tests.package_index import write_files
+from tests.swarm.code.projects import collect, git, list_paths, list_pins
 
-
-@pytest.fixture
-def project(tmp_path, monkeypatch):
-    """A directory on the path, beside an environment's packages."""
-    for name in ("site-packages", "project"):
-        (tmp_path / name).mkdir()
-        monkeypatch.syspath_prepend(tmp_path / name)
-    monkeypatch.chdir(tmp_path / "project")
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
-    return tmp_path / "project"
-
-
-@pytest.fixture
-def index(tmp_path, monkeypatch):
-    index = Index(tmp_path / "index")
-    for name, value in index.environment.items():
-        monkeypatch.setenv(name, value)
-    for name, version in (("tinymath", "1.0"), ("tinymath", "2.0"), ("tinyfast", "1.0")):
-        index.add(name, version)
-    return index
-
-
-def install(project, name, version, **options):
-    write_files(project.parent / "site-packages", list_files(name, version, **options))
-
-
-def collect(project, files, *included):
-    write_files(project, files)
-    importlib.invalidate_caches()
-    script = Location("job", "f", (project / "job.py").as_uri(), is_script=True)
-    return collect_project([script], [project / path for path in included])
-
-
-def list_paths(bundle):
-    return sorted(map(str, bundle.files))
-
-
-def list_pins(bundle):
-    return {package.name: package.version for package in bundle.lock.packages}
+KEY = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64
 
 
 def test_only_what_the_module_imports_is_sent(project):
@@ -77,7 +37,7 @@ if __name__ == "__main__":
     others = ("only_types.py", "only_main.py", "other.py", ".env", "tools/data.csv", "tools/.old.py", "space/other.py")
     bundle = collect(project, files | dict.fromkeys(others, ""))
     assert list_paths(bundle) == sorted(files)
-    assert (bundle.lock.packages, bundle.argv, bundle.warnings) == ((), (), ())
+    assert (bundle.dependencies.lock.packages, bundle.argv, bundle.warnings) == ((), (), ())
 
 
 def test_a_script_saved_on_windows_gives_the_same_bundle(project, index):
@@ -96,8 +56,10 @@ def test_ignored_modules_are_reported_and_not_sent(project):
     }
     bundle = collect(project, files | left_out)
     assert list_paths(bundle) == sorted(files)
-    (warning,) = bundle.warnings
-    assert warning.startswith(f"The code imports {project}/local_settings.py, which is not sent, because Git ignores")
+    imported, others = bundle.warnings
+    assert imported.startswith("The code imports local_settings.py, which is not sent, because Git ignores")
+    assert others == "These files are not sent:\n  app/local.py: Git ignores it"
+    assert "local_settings.py" in list_paths(collect(project, {}, "local_settings.py"))
     with pytest.raises(ConfigurationError, match=r"job\.py cannot be sent, because Git ignores it"):
         collect(project, {".gitignore": "job.py"})
 
@@ -120,7 +82,7 @@ def test_secrets_are_not_sent_even_if_they_are_named(project, name, reason):
         (project / "data" / name).symlink_to(project / ".secret")
     bundle = collect(project, files, "data")
     assert list_paths(bundle) == ["data/table.csv", "job.py"]
-    assert bundle.warnings == (f"{project}/data/{name} is not sent, because {reason}.",)
+    assert bundle.warnings == (f"These files are not sent:\n  data/{name}: {reason}",)
     with pytest.raises(ConfigurationError, match=f"cannot be included, because {reason}"):
         collect(project, {}, f"data/{name}")
 
@@ -150,25 +112,6 @@ def test_the_command_line_is_sent_only_if_workers_would_read_it(project, source,
     assert collect(project, {"job.py": source, "settings.py": settings}).argv == (tuple(sys.argv) if is_read else ())
 
 
-def test_variables_and_optional_files_that_stay_here_are_reported(project, monkeypatch):
-    job = """
-os.environ["OWN"] = "1"
-def f(directory):
-    os.getenv("TOKEN"), os.environ["OWN"], os.environ.get("UNSET"), os.environ["HOME"]
-    os.path.exists("config.json"), Path("sent.txt").exists(), glob.glob("*.csv"), exists("missing"), directory.glob("*")
-def main():
-    os.getenv("FOR_MAIN")
-"""
-    for name in ("TOKEN", "OWN", "FOR_MAIN"):
-        monkeypatch.setenv(name, "1")
-    bundle = collect(project, {"job.py": job, "config.json": "", "sent.txt": "", "a.csv": ""}, "sent.txt")
-    assert [warning.partition(",")[0] for warning in bundle.warnings] == [
-        "The code reads the variable TOKEN",
-        "The code looks for *.csv",
-        "The code looks for config.json",
-    ]
-
-
 def test_the_imports_of_an_included_module_are_followed(project):
     bundle = collect(project, {"job.py": "", "plugins/a.py": "import helper", "helper.py": ""}, "plugins")
     assert list_paths(bundle) == ["helper.py", "job.py", "plugins/a.py"]
@@ -182,73 +125,70 @@ def test_files_in_hidden_directories_are_not_sent(project):
         collect(project, {}, ".aws/credentials")
 
 
-def test_installed_versions_are_locked_with_their_hashes(project, index, monkeypatch):
-    digest = index.add("tinymath", "1.0")
-    install(project, "tinymath", "1.0", requires=["tinyfast; extra == 'fast'", "absent; extra == 'fast'"])
-    install(project, "tinyfast", "1.0")
-    (package,) = collect(project, {"job.py": "import tinymath.linear"}).lock.packages
-    assert (package.name, package.version, package.hashes) == ("tinymath", "1.0", (digest,))
-    monkeypatch.setitem(sys.modules, "tinyfast", sys)
-    assert list_pins(collect(project, {})) == {"tinymath": "1.0", "tinyfast": "1.0"}
+@pytest.mark.parametrize("seed", range(25))
+def test_ignored_files_are_those_that_git_ignores(project, seed):
+    rng = random.Random(seed)
+    directories = ["", "a/", "b/", "a/b/", "a/prod/", "b/prod/", "a/b/my dir/"]
+    names = ["token.json", "x.txt", "y.txt", "#z", "é.csv", ":colon"]
+    patterns = [*names, "*.txt", "*", "a", "b/", "prod/", "/b", "**/prod/*", "a/**", "[xy].*", "\\#z", "my dir", "*/"]
+
+    def choose_rules():
+        return rng.choice(["\n", "\r\n"]).join(rng.choice(["", "!"]) + one for one in rng.sample(patterns, 2))
+
+    git(project, "init")
+    files = [f"data/{directory}{name}" for directory in directories for name in rng.sample(names, 3)]
+    ignore_files = [f"data/{directory}.gitignore" for directory in rng.sample(directories, 3)]
+    ignore_files += [".gitignore", ".git/info/exclude", "../config/git/ignore"]
+    write_files(project, dict.fromkeys([*files, "job.py"], "") | {name: choose_rules() for name in ignore_files})
+    git(project, "add", "--force", "job.py", *rng.sample(files, 3))
+    ignored = git(project, "check-ignore", "--stdin", "-z", input="\0".join(files)).stdout.split("\0")
+    assert list_paths(collect(project, {}, "data")) == sorted({"job.py", *files}.difference(ignored))
 
 
-def test_a_loaded_optional_dependency_is_found_by_the_names_of_its_modules(project, index, monkeypatch):
-    install(project, "tinymath", "1.0", requires=["tinyfast; extra == 'fast'"])
-    install(project, "tinyfast", "1.0", extra_files={"speedups/__init__.py": ""})
-    monkeypatch.setitem(sys.modules, "speedups", sys)
-    assert list_pins(collect(project, {"job.py": "import tinymath"})) == {"tinymath": "1.0", "tinyfast": "1.0"}
+@pytest.mark.parametrize("place", ["repository", "no repository", "no git"])
+def test_a_negated_directory_does_not_expose_its_ignored_files(project, monkeypatch, place):
+    if place == "repository":
+        git(project, "init")
+    if place == "no git":
+        monkeypatch.setenv("PATH", str(project))
+    rules = {"../.gitignore": "*", ".gitignore": "token.json", "conf/.gitignore": "!prod/"}
+    bundle = collect(project, {"job.py": "", "conf/prod/token.json": "", "conf/prod/a.json": "", **rules}, "conf")
+    assert list_paths(bundle) == ["conf/prod/a.json", "job.py"]
 
 
-def test_a_package_from_a_repository_is_sent_as_source(project):
-    origin = {"tinylab-1.0.dist-info/direct_url.json": '{"url": "file:///lab", "vcs_info": {}}'}
-    install(project, "tinylab", "1.0", extra_files=origin)
-    bundle = collect(project, {"job.py": "import tinylab", "../.gitignore": "site-packages"})
-    assert (list_paths(bundle), list_pins(bundle)) == (["job.py", "tinylab/__init__.py"], {})
+def test_private_modules_are_sent_only_if_they_are_imported(project):
+    private = {"app/signing.py": f"KEY = {KEY!r}", "app/settings_local.py": "", "app/secrets.py": ""}
+    files = {"job.py": "import app", "app/__init__.py": 'HEADER = "-----BEGIN PRIVATE KEY-----\\n"'}
+    bundle = collect(project, files | private | {"../config/git/ignore": "*_local.py"})
+    reasons = (
+        "\n  app/secrets.py: it may have credentials\n  app/settings_local.py: Git ignores it"
+        "\n  app/signing.py: it looks like a key"
+    )
+    assert (list_paths(bundle), bundle.warnings) == (sorted(files), ("These files are not sent:" + reasons,))
+    bundle = collect(project, {"job.py": "from app import signing, settings_local, secrets"})
+    assert list_paths(bundle) == sorted(files | private)
+    assert bundle.warnings == ("These files are sent, and workers' owners can read them:" + reasons,)
 
 
-def test_a_package_from_a_file_may_differ_from_the_release(project, index):
-    install(project, "tinyfast", "1.0", extra_files={"tinyfast-1.0.dist-info/direct_url.json": '{"archive_info": {}}'})
-    (warning,) = collect(project, {"job.py": "import tinyfast"}).warnings
-    assert warning == "Workers install tinyfast from their index, but this program has it from a file."
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("text", [KEY, KEY.replace("\n", "\r\n"), KEY.replace("\n", " "), json.dumps({"a": KEY})])
+def test_a_key_is_found_anywhere_in_a_file(project, text, encoding):
+    (project / "notes.txt").write_text(" " * (2**20 - 20) + text, encoding=encoding)
+    with pytest.raises(ConfigurationError, match="it looks like a key"):
+        collect(project, {"job.py": ""}, "notes.txt")
 
 
-def test_a_package_that_no_index_has_is_an_error(project, index):
-    install(project, "private", "1.0")
-    with pytest.raises(ConfigurationError, match="private was not found"):
-        collect(project, {"job.py": "import private"})
+def test_a_link_out_of_the_project_is_named(project):
+    write_files(project, {"app/__init__.py": "", "../other.py": ""})
+    (project / "app/linked.py").symlink_to(project.parent / "other.py")
+    (warning,) = collect(project, {"job.py": "import app"}).warnings
+    assert warning.endswith(f"app/linked.py: it links to {project.parent}/other.py")
 
 
-@pytest.mark.parametrize(("requirement", "version"), [("tinymath", "1.0"), ("tinymath>1", "2.0")])
-def test_script_metadata_prefers_installed_versions(project, index, requirement, version):
-    install(project, "tinymath", "1.0")
-    metadata = f'# requires-python = ">=3.11"\n# dependencies = ["{requirement}", "task-swarm @ file:///swarm"]'
-    bundle = collect(project, {"job.py": f"# /// script\n{metadata}\n# ///\nimport tinymath"})
-    assert (list_pins(bundle), bundle.lock.requires_python) == ({"tinymath": version}, ">=3.11")
-    assert bundle.warnings == ("Workers install tinymath 2.0, but this program has 1.0.",) * (version == "2.0")
-
-
-@pytest.mark.parametrize(
-    ("metadata", "message"),
-    [
-        ('dependencies = ["a @ file:///a.whl"]', "takes a from a URL or a path"),
-        ('dependencies = ["a"]\n# [tool.uv.sources]\n# a = { path = "a" }', "takes a from a URL or a path"),
-        ('dependencies = "a"', "Expected `array`"),
-        ("dependencies = [a]", "are invalid"),
-    ],
-)
-def test_unusable_metadata_is_an_error(project, metadata, message):
-    with pytest.raises(ConfigurationError, match=message):
-        collect(project, {"job.py": f"# /// script\n# {metadata}\n# ///\n"})
-
-
-def test_the_projects_lock_file_is_used(project, index):
-    settings = '[project]\nname = "lab"\nversion = "1"\nrequires-python = ">=3.11"\ndependencies = ["tinymath<2"]\n'
-    write_files(project, {"pyproject.toml": settings + '[dependency-groups]\ndev = ["tinyfast"]', "job.py": ""})
-    subprocess.run([uv.find_uv_bin(), "lock", "--quiet", f"--python={sys.executable}"], check=True)
-    bundle = collect(project, {})
-    assert (list_pins(bundle), bundle.lock_source) == ({"tinymath": "1.0"}, "uv.lock")
-
-    subprocess.run([uv.find_uv_bin(), "export", "--quiet", "--output-file=pylock.toml"], check=True)
-    (project / "uv.lock").unlink()
-    bundle = collect(project, {})
-    assert (list_pins(bundle), bundle.lock_source) == ({"tinymath": "1.0", "tinyfast": "1.0"}, "pylock.toml")
+def test_an_editable_package_has_its_metadata_and_generated_modules(project):
+    origin = json.dumps({"url": project.as_uri(), "dir_info": {"editable": True}})
+    metadata = {"METADATA": "Name: lib", "RECORD": "lib.pth,,", "direct_url.json": origin}
+    write_files(project.parent / "site-packages/lib-1.0.dist-info", metadata)
+    files = {"job.py": "import lib", "lib/__init__.py": "from . import _version", "lib/_version.py": ""}
+    bundle = collect(project, files | {".gitignore": "_version.py"})
+    assert (list_paths(bundle), bundle.warnings) == (sorted([*files, "lib-1.0.dist-info/METADATA"]), ())

@@ -1,0 +1,152 @@
+"""The comparison of a worker's observations with the caller's machine.
+
+The observations are untrusted. They are only looked up: nothing is imported, read or sent because of them.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import glob
+import itertools
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from swarm.code.packing import Project
+from swarm.code.selection import show_path
+from swarm.code.usage import OWN_DISTRIBUTION, find_distribution
+from swarm.content.environment import HOME, TEMPORARY, Kind, stamp_variable
+from swarm.functions.distributions import Distribution, list_installed, normalize_name
+from swarm.functions.imports import find_spec, resolve_import
+from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
+
+__all__: list[str] = []
+
+#: Workers set their own.
+MACHINE_VARIABLES: Final = frozenset({"HOME", "PATH", "PWD", "TMPDIR", GPU_VARIABLE, *THREAD_VARIABLES})
+#: The number of directory entries that are compared with one pattern.
+_MAX_ENTRIES: Final = 10_000
+_MAX_MODULE_DEPTH: Final = 10
+
+
+class Difference(NamedTuple):
+    """A module, path, program or variable that only the caller has, or a file that only the worker has."""
+
+    kind: Kind
+    name: str
+
+
+def find_packages(kind: str, name: str) -> list[Distribution]:
+    """Return the installed distributions from an index that have what a worker looked for."""
+    found: list[Distribution | None] = []
+    if kind == Kind.MODULE and _is_module_name(name):
+        found = [find_distribution(name) or _find_namespace_member(name)]
+    elif kind == Kind.METADATA:
+        found = [list_installed().get(normalize_name(name))]
+    elif kind == Kind.PLUGINS:
+        found = [one for one in list_installed().values() if f"[{name}]" in one.read("entry_points.txt").split()]
+    return [one for one in found if one and not one.is_from_source and one.name != OWN_DISTRIBUTION]
+
+
+def find_differences(kind: str, name: str, project: Project) -> Iterator[Difference]:
+    """Yield the differences that an observation shows, apart from packages."""
+    if "\0" in name:
+        return
+    if kind == Kind.WRITTEN:
+        yield Difference(Kind.WRITTEN, name)
+    elif kind == Kind.MODULE and _is_module_name(name):
+        yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
+    elif kind == Kind.PROGRAM and shutil.which(name):
+        yield Difference(Kind.PROGRAM, name)
+    elif kind == Kind.VARIABLE:
+        yield from (Difference(Kind.VARIABLE, one) for one in _compare_variables(name) if one not in MACHINE_VARIABLES)
+    elif kind in (Kind.PATH, Kind.PATTERN) and (path := next(_find_paths(kind, name, project), None)):
+        yield Difference(Kind.PATH, show_path(Path(path)))
+
+
+def _is_module_name(name: str) -> bool:
+    return name.count(".") < _MAX_MODULE_DEPTH and all(map(str.isidentifier, name.split(".")))
+
+
+def _find_namespace_member(name: str) -> Distribution | None:
+    """Return a distribution in a namespace package, such as ``google``. A worker that has it names the right one."""
+    spec = find_spec(name)
+    if spec is None or spec.has_location:
+        return None
+    prefix = name.replace(".", "/") + "/"
+    members = [one for one in list_installed().values() if any(path.startswith(prefix) for path in one.list_files())]
+    return max(members, key=lambda member: member.is_loaded, default=None)
+
+
+def _find_own_module(name: str, project: Project) -> Iterator[Path]:
+    """Yield the file of one of the project's modules, or the directory of its namespace package."""
+    for module in resolve_import(name):
+        if module.name == name and module.distribution is None and name not in project.modules:
+            yield module.file.parent if module.is_package else module.file
+    for root in project.roots:
+        directory = root.joinpath(*name.split("."))
+        if os.path.isdir(directory) and any(directory.glob("*.py")) and not (directory / "__init__.py").exists():
+            yield directory
+
+
+def _compare_variables(observed: str) -> list[str]:
+    if observed.endswith("*"):
+        return sorted(name for name in os.environ if name.startswith(observed[:-1]))
+    name = observed.rpartition("=")[0]
+    if name in os.environ and stamp_variable(name, os.environ[name]) != observed:
+        return [name]
+    return []
+
+
+def _find_paths(kind: str, name: str, project: Project) -> Iterator[str]:
+    """Yield the paths that a worker would have found if it had this machine's files."""
+    top, _, rest = name.partition("/")
+    if top == HOME:
+        places = [(os.path.expanduser("~"), rest)]
+    elif top == TEMPORARY:
+        places = [(tempfile.gettempdir(), rest)]
+    elif top:
+        places = [(str(root), name) for root in reversed(project.roots)]
+    else:  # in the sandbox, the code's directory is two levels below the top
+        places = [("/", rest), *((str(root.parent.parent), rest) for root in project.roots)]
+    for directory, relative in dict.fromkeys(places):
+        if kind == Kind.PATTERN:
+            matches = _match(os.path.normpath(os.path.join(glob.escape(directory), relative)))
+            sent = {os.path.join(directory, part) for path in project.files for part in (path, *path.parents)}
+            yield from (path for path in matches if path not in sent)
+        elif os.path.exists(path := os.path.normpath(os.path.join(directory, relative))):
+            yield path
+
+
+def _match(pattern: str) -> Iterator[str]:
+    """Yield the paths that match an absolute pattern. Unlike ``glob``, this stops after ``_MAX_ENTRIES``."""
+    pending = [("/", Path(pattern).parts[1:])]
+    remaining = _MAX_ENTRIES
+    while pending and remaining > 0:
+        path, parts = pending.pop()
+        remaining -= 1
+        if not parts:
+            yield from filter(os.path.exists, [path])
+        elif not re.search(r"[*?[]", parts[0]):
+            pending.append((os.path.join(path, parts[0]), parts[1:]))
+        else:
+            names = _list_visible(path, remaining // 2)
+            remaining -= len(names)
+            if parts[0] == "**":
+                pending += [(os.path.join(path, name), parts) for name in names]
+                pending.append((path, parts[1:] or ("*",)))
+            else:
+                pending += [(os.path.join(path, name), parts[1:]) for name in fnmatch.filter(names, parts[0])]
+
+
+def _list_visible(directory: str, limit: int) -> list[str]:
+    try:
+        with os.scandir(directory) as entries:
+            names = [entry.name for entry in itertools.islice(entries, limit)]
+    except OSError:
+        return []
+    return sorted((name for name in names if not name.startswith((".", "__pycache__"))), reverse=True)

@@ -1,0 +1,198 @@
+"""The caller's package indexes, which are reached through uv."""
+
+from __future__ import annotations
+
+import configparser
+import contextlib
+import hashlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import tomllib
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import msgspec
+import uv
+
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+T = TypeVar("T")
+
+#: uv's other settings would change what its commands do.
+_INDEX_SETTINGS: Final = frozenset(
+    {"allow-insecure-host", "cache-dir", "extra-index-url", "find-links", "index", "index-strategy", "index-url"}
+    | {"keyring-provider", "native-tls", "no-index", "offline", "system-certs"}
+)
+_LOCATION_SETTINGS: Final = frozenset({"cache-dir", "extra-index-url", "find-links", "index-url", "url"})
+#: uv exits with 2 for other errors, such as those of the network.
+_NO_SOLUTION: Final = 1
+
+
+class NoSolution(ConfigurationError):
+    """The indexes have no wheels that meet some requirements."""
+
+
+class Indexes:
+    """The index settings of uv and pip.
+
+    Args:
+        directory: The place where the search for a project's settings starts.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._settings: Final = _read_uv_settings(directory)
+        _add_pip_indexes(self._settings)
+
+    def run(self, arguments: Sequence[str]) -> str:
+        """Run uv, and return its output.
+
+        Raises:
+            ConfigurationError: It failed.
+        """
+        variables = {name: value for name, value in os.environ.items() if name != "UV_NO_CONFIG"}
+        with tempfile.NamedTemporaryFile("w", suffix=".toml", encoding="utf-8") as file:  # URLs may have passwords
+            file.writelines(f"{name} = {_format_toml(value)}\n" for name, value in self._settings.items())
+            file.flush()
+            command = [uv.find_uv_bin(), *arguments, f"--config-file={file.name}", "--quiet", "--color=never"]
+            done = subprocess.run(
+                command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", env=variables, check=False
+            )
+        if done.returncode:
+            error = NoSolution if done.returncode == _NO_SOLUTION else ConfigurationError
+            raise error(f"uv cannot lock the code's dependencies:\n{done.stderr.strip()}")
+        return done.stdout
+
+    def remember(self, key: object, kind: type[T], compute: Callable[[], T]) -> T:
+        """Return an answer of these indexes from the cache, or compute and store it."""
+        variables = {name: value for name, value in os.environ.items() if name.startswith("UV_") and "INDEX" in name}
+        file = get_cache_file("locks", [key, self._settings, variables])
+        with contextlib.suppress(OSError, msgspec.DecodeError):
+            return msgspec.json.decode(file.read_bytes(), type=kind)
+        value = compute()
+        write_cache_file(file, value)
+        return value
+
+
+def get_cache_file(section: str, key: object) -> Path:
+    home = Path(os.path.expanduser(os.environ.get("XDG_CACHE_HOME") or "~/.cache"))
+    digest = hashlib.sha256(json.dumps(key, sort_keys=True).encode()).hexdigest()
+    return home / "task-swarm" / section / f"{digest}.json"
+
+
+def write_cache_file(file: Path, value: object) -> None:
+    with contextlib.suppress(OSError):  # a partly written file is invalid, and will be replaced
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.write_bytes(msgspec.json.encode(value))
+
+
+def read_toml(file: Path) -> dict[str, Any]:
+    """Parse a file, which is empty if it does not exist."""
+    if not os.path.isfile(file):
+        return {}
+    try:
+        return tomllib.loads(file.read_text(encoding="utf-8-sig"))
+    except ValueError as exc:
+        raise ConfigurationError(f"{file} is invalid: {exc}") from None
+
+
+def _read_uv_settings(directory: Path) -> dict[str, Any]:
+    settings: dict[str, Any] = {}
+    for file in _list_uv_files(directory):
+        table = read_toml(file)
+        if file.name == "pyproject.toml":
+            table = table.get("tool", {}).get("uv", {})
+        for name, value in (table | table.get("pip", {})).items():
+            if name not in _INDEX_SETTINGS:
+                continue
+            resolved = _resolve_paths(name, value, file.parent)
+            if isinstance(resolved, list):
+                settings.setdefault(name, []).extend(resolved)
+            else:
+                settings.setdefault(name, resolved)
+    settings["index"] = _remove_overridden(settings.get("index", []))
+    return settings
+
+
+def _remove_overridden(indexes: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Keep the first index of each name, and the first default. uv rejects repeats within one file."""
+    kept: list[dict[str, Any]] = []
+    for index in indexes:
+        if not any(index.get(key) and index[key] == other.get(key) for other in kept for key in ("name", "default")):
+            kept.append(index)
+    return kept
+
+
+def _list_uv_files(directory: Path) -> Iterator[Path]:
+    """Yield the files that may have uv's settings. The first ones take precedence."""
+    if chosen := os.environ.get("UV_CONFIG_FILE"):
+        yield Path(chosen).absolute()
+    elif not os.environ.get("UV_NO_CONFIG"):
+        for parent in dict.fromkeys((directory, *directory.parents, Path.cwd(), *Path.cwd().parents)):
+            yield from (parent / "uv.toml", parent / "pyproject.toml")
+        yield from (_get_config_home() / "uv/uv.toml", Path("/etc/xdg/uv/uv.toml"), Path("/etc/uv/uv.toml"))
+
+
+def _get_config_home() -> Path:
+    return Path(os.path.expanduser(os.environ.get("XDG_CONFIG_HOME") or "~/.config"))
+
+
+def _resolve_paths(name: str, value: Any, directory: Path) -> Any:
+    if isinstance(value, list):
+        return [_resolve_paths(name, item, directory) for item in value]
+    if isinstance(value, dict):
+        return {key: _resolve_paths(key, item, directory) for key, item in value.items()}
+    if name in _LOCATION_SETTINGS and "://" not in value:
+        return str(directory / value)
+    return value
+
+
+def _add_pip_indexes(settings: dict[str, Any]) -> None:
+    """Add the indexes from which pip installs, which uv does not know."""
+    options = _read_pip_options()
+    urls = options.get("extra-index-url", "").split()
+    has_default = (
+        "index-url" in settings
+        or any(index.get("default") for index in settings["index"])
+        or any(map(os.environ.get, ("UV_DEFAULT_INDEX", "UV_INDEX_URL")))
+    )
+    if url := options.get("index-url"):
+        if has_default:
+            urls.append(url)
+        else:
+            settings["index-url"] = url
+    if urls:
+        settings["index"] += [{"url": url} for url in urls]
+        # Like pip, try further indexes for a version. The release is compared with the installed one afterwards.
+        settings.setdefault("index-strategy", "unsafe-first-match")
+
+
+def _read_pip_options() -> dict[str, str]:
+    files = [
+        *("/etc/xdg/pip/pip.conf", "/etc/pip.conf", "~/.pip/pip.conf", "~/Library/Application Support/pip/pip.conf"),
+        *(f"{_get_config_home()}/pip/pip.conf", f"{sys.prefix}/pip.conf", os.environ.get("PIP_CONFIG_FILE", "")),
+    ]
+    parser = configparser.RawConfigParser()
+    try:
+        if files[-1] != os.devnull:
+            parser.read(map(os.path.expanduser, files), encoding="utf-8-sig")
+    except (configparser.Error, ValueError) as exc:
+        raise ConfigurationError(f"pip's settings are invalid: {exc}") from None
+    options: dict[str, str] = {}
+    for section in filter(parser.has_section, ("global", "install")):
+        options.update(parser.items(section))
+    options |= {name.removeprefix("PIP_"): value for name, value in os.environ.items() if name.startswith("PIP_")}
+    return {name.lower().replace("_", "-"): value for name, value in options.items() if value}
+
+
+def _format_toml(value: object) -> str:
+    if isinstance(value, list):
+        return f"[{', '.join(map(_format_toml, value))}]"
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{name} = {_format_toml(item)}" for name, item in value.items()) + "}"
+    return json.dumps(value, ensure_ascii=False)

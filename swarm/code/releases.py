@@ -1,0 +1,190 @@
+"""The releases in an index, and their comparison with what is installed under the same name and version."""
+
+from __future__ import annotations
+
+import contextlib
+import email
+import functools
+import io
+import re
+import sys
+import tempfile
+import zipfile
+import zlib
+from pathlib import Path
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+import httpx
+import msgspec
+from packaging.markers import Marker
+from packaging.tags import Tag, parse_tag, sys_tags
+
+from swarm.code.bundle import Package
+from swarm.code.indexes import Indexes
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import list_names
+from swarm.functions.distributions import Distribution
+
+__all__: list[str] = []
+
+#: The values of environment markers on a worker with a sandbox.
+LINUX: Final = {"sys_platform": "linux", "platform_system": "Linux"}
+#: Enough for the list of files and the metadata of most wheels.
+_TAIL_BYTES: Final = 256 * 1024
+_TIMEOUT_S: Final = 15.0
+
+
+class Wheel(msgspec.Struct, frozen=True):
+    url: str
+    sha256: str
+
+    @property
+    def tags(self) -> frozenset[Tag]:
+        parts = unquote(urlsplit(self.url).path).removesuffix(".whl").rsplit("-", 3)
+        return parse_tag("-".join(parts[1:]) if len(parts) == 4 else "py3-none-any")
+
+
+class Release(msgspec.Struct, frozen=True):
+    """An entry of a lock, with the details that stay on the caller."""
+
+    name: str
+    version: str
+    wheels: tuple[Wheel, ...]
+    marker: str | None = None
+
+    def applies(self, groups: tuple[str, ...] = ()) -> bool:
+        """Return whether a worker with this program's version of Python installs it."""
+        return not self.marker or Marker(self.marker).evaluate({**LINUX, "dependency_groups": set(groups)}, "lock_file")
+
+    @property
+    def has_wheel(self) -> bool:
+        """True if a worker with Linux, or with this machine's system, could install it."""
+        tags = (tag for wheel in self.wheels for tag in wheel.tags)
+        return any("linux" in tag.platform or tag in _list_own_tags() for tag in tags)
+
+    def to_package(self) -> Package:
+        hashes = sorted({wheel.sha256 for wheel in self.wheels})
+        fields = {"name": self.name, "version": self.version, "hashes": hashes, "marker": self.marker}
+        return msgspec.convert(fields, Package)
+
+
+class _Contents(msgspec.Struct, frozen=True):
+    """A distribution's one-line description, and the CRC-32 of each module, which a wheel's list of files has."""
+
+    summary: str
+    modules: dict[str, int]
+
+
+def compare_release(release: Release, installed: Distribution, indexes: Indexes) -> str | None:
+    """Return a warning if a release differs from the installed one, or cannot be compared with it.
+
+    Raises:
+        ConfigurationError: It is another project.
+    """
+    label = f"{installed.name} {installed.version}"
+    built_for = {
+        tag for text in re.findall(r"(?m)^Tag: (\S+-\S+-\S+)", installed.read("WHEEL")) for tag in parse_tag(text)
+    }
+    wheel = max(release.wheels, key=lambda wheel: (wheel.tags == built_for, bool(wheel.tags & _list_own_tags())))
+    try:
+        theirs = indexes.remember(wheel.sha256, _Contents, lambda: _read_wheel(wheel, indexes))
+    except ConfigurationError:
+        return f"The index's {label} was not compared with yours, because it cannot be downloaded."
+    ours = _read_installed(installed)
+    if not _is_same_project(ours, theirs, is_repackaged=installed.is_repackaged):
+        location = urlsplit(wheel.url).hostname or Path(urlsplit(wheel.url).path).parent
+        raise ConfigurationError(
+            f"{location} has another project named {label}, which workers would install instead of yours",
+            hint="name the index that has your package in pip's or uv's settings, here and on the workers\n"
+            "or install it from its directory or repository, so that its files are sent",
+        )
+    changed = sorted({path for path, _ in ours.modules.items() ^ theirs.modules.items()})
+    is_same_build = wheel.tags == built_for and release.version == installed.version and not installed.is_repackaged
+    if changed and is_same_build:
+        return f"Workers install {label} from their index, but yours differs in {list_names(changed)}."
+    return None
+
+
+def _is_same_project(ours: _Contents, theirs: _Contents, *, is_repackaged: bool) -> bool:
+    """Another build has most modules in common, unless the project has very few. Then its description decides."""
+    equal = len(ours.modules.items() & theirs.modules.items())
+    if 2 * equal > min(len(ours.modules), len(theirs.modules)):
+        return True
+    return ours.summary == theirs.summary and (equal > 0 or is_repackaged or not (ours.modules or theirs.modules))
+
+
+@functools.cache
+def _list_own_tags() -> frozenset[Tag]:
+    return frozenset(sys_tags())
+
+
+def _describe(metadata: str, checksums: dict[str, int]) -> _Contents:
+    modules = {path: checksum for path, checksum in checksums.items() if checksum}  # empty files prove nothing
+    return _Contents(str(email.message_from_string(metadata).get("Summary", "")).strip(), modules)
+
+
+def _is_compared(path: str) -> bool:
+    """Return whether a file is a module outside the tests. Scripts and metadata have a dot in their directory."""
+    return re.fullmatch(r"(?!bin/)(\w+/)*\w+\.py", path) is not None and "tests" not in path.split("/")
+
+
+def _read_installed(distribution: Distribution) -> _Contents:
+    checksums = {}
+    for path in filter(_is_compared, distribution.list_files()):
+        with contextlib.suppress(OSError), open(f"{distribution.directory.parent}/{path}", "rb") as file:
+            checksums[path] = zlib.crc32(file.read())
+    return _describe(distribution.read("METADATA") or distribution.read("PKG-INFO"), checksums)
+
+
+def _read_wheel(wheel: Wheel, indexes: Indexes) -> _Contents:
+    """Read the end of a wheel. If its index needs a login or serves no ranges, have uv download all of it."""
+    with contextlib.suppress(httpx.HTTPError, OSError, ValueError, zipfile.BadZipFile):
+        if wheel.url.startswith("http"):
+            with httpx.Client(timeout=_TIMEOUT_S, follow_redirects=True) as client:
+                return _read_archive(zipfile.ZipFile(_RemoteFile(client, wheel.url)))
+    with tempfile.TemporaryDirectory() as target:
+        options = ("--no-deps", "--no-build", f"--python={sys.executable}", f"--target={target}")
+        indexes.run(["pip", "install", wheel.url, *options])
+        return _read_installed(Distribution("", "", next(Path(target).glob("*.dist-info"))))
+
+
+def _read_archive(archive: zipfile.ZipFile) -> _Contents:
+    metadata = ""
+    checksums = {}
+    for member in archive.infolist():
+        path = re.sub(r"^[^/]+\.data/(pure|plat)lib/", "", member.filename)
+        if re.fullmatch(r"[^/]+\.dist-info/METADATA", path):
+            metadata = archive.read(member).decode(errors="replace")
+        elif _is_compared(path):
+            checksums[path] = member.CRC
+    return _describe(metadata, checksums)
+
+
+class _RemoteFile(io.RawIOBase):
+    """A file that is read with HTTP range requests."""
+
+    def __init__(self, client: httpx.Client, url: str) -> None:
+        self._client = client
+        self._url = url
+        self._size_bytes = int(client.head(url).raise_for_status().headers.get("Content-Length", ""))
+        self._position = 0
+        self._tail_start = max(0, self._size_bytes - _TAIL_BYTES)
+        self._tail = self._fetch(self._tail_start, self._size_bytes)
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        self._position = offset + {io.SEEK_SET: 0, io.SEEK_CUR: self._position, io.SEEK_END: self._size_bytes}[whence]
+        return self._position
+
+    def read(self, size: int = -1) -> bytes:
+        start = self._position
+        self._position = self._size_bytes if size < 0 else min(start + size, self._size_bytes)
+        if start < self._tail_start and size:
+            return self._fetch(start, self._position)
+        return self._tail[start - self._tail_start : self._position - self._tail_start]
+
+    def _fetch(self, start: int, end: int) -> bytes:
+        with self._client.stream("GET", self._url, headers={"Range": f"bytes={start}-{end - 1}"}) as response:
+            if response.status_code != httpx.codes.PARTIAL_CONTENT:
+                raise OSError("the index serves no ranges")
+            return response.read()

@@ -1,0 +1,189 @@
+"""The rules for the files that a bundle may contain."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from swarm.code.bundle import MAX_BUNDLE_BYTES
+from swarm.code.ignores import Ignores
+from swarm.content.trees import measure_member
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import format_list
+from swarm.formatting.secrets import is_credential_name, is_key_file
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.distributions import Distribution
+from swarm.functions.imports import Module
+
+__all__: list[str] = []
+
+_HIDDEN: Final = "it is hidden"
+_KEY: Final = "it looks like a key"
+_IGNORED: Final = "Git ignores it"
+_CREDENTIALS: Final = "it may have credentials"
+_PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
+_ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
+_INCLUDE_HINT: Final = "If it has no secrets, name it in include=[...]."
+#: The modules that build tools write, such as setuptools-scm and protoc.
+_GENERATED: Final = re.compile(r"(_\w*)?version_*\.py|\w+_pb2(_grpc)?\.py")
+_METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.txt", "top_level.txt")
+
+
+class Selection:
+    """The files of a bundle.
+
+    Hidden files, keys and ignored files stay behind. Released programs need the exceptions in ``_check_named``.
+
+    Attributes:
+        files: The source of each path in the code directory.
+    """
+
+    def __init__(self, ignores: Ignores) -> None:
+        self.files: Final[dict[Path, Path]] = {}
+        self._ignores: Final = ignores
+        self._packages: Final[set[Path]] = set()
+        self._size_bytes = 0
+        #: The reason for each file that stays behind, or that is sent although it may be private.
+        self._left_out: Final[dict[Path, str]] = {}
+        self._doubtful: Final[dict[Path, str]] = {}
+        self._imported: Final[set[Path]] = set()
+
+    def list_warnings(self) -> Iterator[str]:
+        sent = set(self.files.values())
+        lines = defaultdict(list)
+        for file, reason in self._left_out.items():
+            if file in sent:
+                continue
+            if file in self._imported:
+                hint = _INCLUDE_HINT if reason == _IGNORED else _ARGUMENT_HINT
+                yield f"The code imports {show_path(file)}, which is not sent, because {reason}.\n{hint}"
+            else:
+                lines["These files are not sent:"].append(f"{show_path(file)}: {reason}")
+        for file, reason in self._doubtful.items():
+            lines["These files are sent, and workers' owners can read them:"].append(f"{show_path(file)}: {reason}")
+        for heading, items in lines.items():
+            yield format_list(heading, items)
+
+    def add_module(self, module: Module, *, is_required: bool) -> None:
+        """Add a module. A package is added whole, because it may import its modules by computed names."""
+        if not module.file.is_file():
+            reason: str | None = "it is in an archive"
+        elif module.file.suffix in (".so", ".pyd", ".pyc"):
+            reason = "it is compiled"
+        elif self.files.get(module.path) == module.file:
+            reason = None
+        else:
+            reason = self._check_named(module.file, module.root)
+        if reason is not None and is_required:
+            raise ConfigurationError(f"the function's module {module.file} cannot be sent, because {reason}")
+        if reason is not None:
+            self._imported.add(module.file)
+            self._left_out[module.file] = reason
+            return
+        self._add(module.path, module.file, module.root)
+        directory = module.file.parent
+        if module.is_package and self._packages.isdisjoint(module.file.parents):
+            self._packages.add(directory)
+            for file in self._walk(directory, module.root, is_source=True):
+                self._add(module.path.parent / file.relative_to(directory), file, module.root)
+
+    def add_data(self, source: Path, roots: Sequence[Path]) -> None:
+        """Add a file or a directory, at the same place relative to the modules."""
+        root = next((root for root in roots if source.is_relative_to(root)), None)
+        if root is None:
+            raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
+        reason = self._check_named(source, root)
+        if reason == _IGNORED and source.suffix == ".py" and not is_key_file(source):
+            self._doubtful[source] = reason
+        elif reason is not None:
+            raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
+        for file in self._walk(source, root, is_source=False) if source.is_dir() else [source]:
+            self._add(file.relative_to(root), file, root)
+
+    def add_distribution(self, distribution: Distribution) -> None:
+        """Add the files that a distribution has installed, and its metadata."""
+        root = distribution.directory.parent
+        for path in map(Path, distribution.list_files()):
+            if reason := self._check(root / path, root):
+                self._left_out[root / path] = reason
+            elif (root / path).is_file():
+                self._add(path, root / path)
+        self.add_metadata(distribution)
+
+    def add_metadata(self, distribution: Distribution) -> None:
+        """Add the files that ``importlib.metadata`` reads."""
+        for name in _METADATA_FILES:
+            if (distribution.directory / name).is_file():
+                self._add(Path(distribution.directory.name, name), distribution.directory / name)
+
+    def _check(self, path: Path, root: Path) -> str | None:
+        """Return why a path below a project's directory must not be sent, or None. A link's target counts too."""
+        target = path.resolve()
+        if _is_hidden(path, root) or _is_hidden(target, root.resolve()):
+            return _HIDDEN
+        if any(map(is_key_file, {path, target})):
+            return _KEY
+        if not _GENERATED.fullmatch(path.name) and any(self._ignores.is_ignored(one, root) for one in {path, target}):
+            return _IGNORED
+        return None
+
+    def _check_named(self, path: Path, root: Path) -> str | None:
+        """Check a file that the program imports or includes by name. If 0.3.0 sent it, it only causes a warning."""
+        reason = self._check(path, root)
+        if reason not in (_KEY, _IGNORED) or path.is_dir() or (reason == _KEY and path.suffix != ".py"):
+            return reason
+        for one in (path, path.resolve()):
+            if self._ignores.matches_ignore_file(one) and self._ignores.is_ignored(one, root):
+                return reason
+        self._doubtful[path] = reason
+        return None
+
+    def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
+        for path in sorted(directory.iterdir()):
+            if path.name == "__pycache__" or (is_source and not _may_be_module(path)):
+                continue
+            if not path.is_file() and (path.is_symlink() or not path.is_dir()):
+                self._left_out[path] = "it is not a regular file or directory"
+            elif reason := self._check(path, root):
+                self._left_out[path] = reason
+            elif path.is_dir():
+                yield from self._walk(path, root, is_source=is_source)
+            elif is_source and is_credential_name(path.name):
+                self._left_out[path] = _CREDENTIALS
+            else:
+                yield path
+
+    def _add(self, path: Path, source: Path, root: Path | None = None) -> None:
+        """Add a file. ``root`` is the project's directory, if the file belongs to the project."""
+        if path not in self.files:
+            self._size_bytes += measure_member(source.stat().st_size)
+        if not self.files.setdefault(path, source).samefile(source):
+            raise ConfigurationError(f"{source} and {self.files[path]} would both be sent as {path}")
+        if self._size_bytes > MAX_BUNDLE_BYTES:
+            limit = format_bytes(MAX_BUNDLE_BYTES)
+            raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
+        if root is None:
+            return
+        if is_credential_name(source.name):
+            self._doubtful.setdefault(source, _CREDENTIALS)
+        if not source.resolve().is_relative_to(root.resolve()):
+            self._doubtful.setdefault(source, f"it links to {source.resolve()}")
+
+
+def show_path(path: Path) -> str:
+    """Return a path for a message. It is relative if it is below the working directory."""
+    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+
+
+def _is_hidden(path: Path, root: Path) -> bool:
+    return any(name.startswith(".") for name in path.relative_to(os.path.commonpath([path, root])).parts)
+
+
+def _may_be_module(path: Path) -> bool:
+    if path.is_dir():
+        return path.name.isidentifier() and any(path.rglob("*.py"))
+    return path.suffix == ".py" and not path.name.startswith(".")

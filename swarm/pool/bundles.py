@@ -1,0 +1,191 @@
+"""A function's bundle while its job runs. It gains the packages that workers turn out to lack."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import sys
+import tempfile
+import threading
+from collections.abc import Callable, Collection, Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+from cachetools import LRUCache
+
+from swarm.client import Result
+from swarm.code.differences import Difference, find_differences, find_packages
+from swarm.code.indexes import get_cache_file, write_cache_file
+from swarm.code.packing import Project
+from swarm.content.call_reports import decode_report
+from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Observation
+from swarm.content.manifest import ContentRef
+from swarm.errors import ApiError, ConfigurationError
+from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, list_installed
+from swarm.model import Reason, Status
+from swarm.pool.notices import Notices
+from swarm.protocol.inputs import INPUT_TOO_LARGE
+
+__all__: list[str] = []
+
+_MAX_LISTED_FILES: Final = 5
+_MAX_REMEMBERED: Final = 10_000
+
+
+class Bundle:
+    """The current version of a function's code and packages. It is thread-safe.
+
+    Optional packages are those that the code does not import itself. They are remembered for later runs, and are
+    dropped if a worker cannot install them.
+
+    Args:
+        function: The function's name.
+        project: What the code imports.
+        upload: Uploads a directory as an input of the job.
+
+    Attributes:
+        ref: The version for new calls.
+    """
+
+    def __init__(self, function: str, project: Project, upload: Callable[[Path], ContentRef], notices: Notices) -> None:
+        self._function: Final = function
+        self._project: Final = project
+        self._upload: Final = upload
+        self._notices: Final = notices
+        self._lock: Final = threading.Lock()
+        self._file: Final = get_cache_file("packages", [sys.prefix, str(project.file), function])
+        self._optional: Final = self._recall()
+        self._may_add = True
+        #: The names of the packages in each version.
+        self._packages: Final[dict[ContentRef, frozenset[str]]] = {}
+        #: The distributions that have what each compared observation names.
+        self._providers: Final[LRUCache[Observation, list[Distribution]]] = LRUCache(_MAX_REMEMBERED)
+        self.ref = self._send(self._add_optional() or project)
+
+    def review(self, result: Result, used: ContentRef) -> bool:
+        """Report how a call's worker differs, and return whether the call should be repeated with ``ref``.
+
+        Args:
+            result: The finished call.
+            used: The version with which it ran.
+        """
+        report = _read_environment(result)
+        with self._lock, contextlib.suppress(ApiError, OSError):  # the call then keeps its result
+            if report is None:
+                return self._review_without_report(result, used)
+            self._notices.check_report(self._function, report, self._project.dependencies)
+            lacking = dict(self._compare(report, used))
+            if not lacking:
+                return False
+            self._add(lacking.keys())
+            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self._packages[self.ref]}
+            if result.status is not Status.COMPLETED and _has_failed_for(result, [*added, *added.values()]):
+                self._notices.add(f"Repeating calls of {self._function}() with {list_names(sorted(added))}.")
+                return True
+            self._notices.add_packages(self._function, [one.name for one in lacking], added)
+        return False
+
+    def _review_without_report(self, result: Result, used: ContentRef) -> bool:
+        if result.status is Status.COMPLETED:
+            self._notices.add(
+                "A worker is older than 0.4.0, and cannot say what it lacks or which Python it\n"
+                f"has. This program has {OWN_PYTHON}. To see the workers' versions, run: swarm workers"
+            )
+        optional = self._packages[used] - self._project.dependencies.names
+        if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
+            return False
+        if self._may_add:
+            self.ref = self._send(self._project)
+            self._may_add = False
+            write_cache_file(self._file, [])
+            self._notices.add(
+                f"A worker could not set up {self._function}().\n"
+                f"Trying again without the optional {list_names(sorted(optional))}, so results may differ."
+            )
+        return True
+
+    def _compare(self, report: EnvironmentReport, used: ContentRef) -> Iterator[tuple[Distribution, str]]:
+        """Warn of new differences, and yield each package that the worker lacked, with the name that it looked for."""
+        differences: list[Difference] = []
+        for kind, name in report.observations:
+            if (kind, name) not in self._providers:
+                self._providers[kind, name] = find_packages(kind, name)
+                differences += find_differences(kind, name, self._project)
+            for provider in self._providers[kind, name]:
+                if provider.name not in self._packages[used]:
+                    yield provider, name
+        self._notices.add_differences(self._function, differences)
+
+    def _add(self, distributions: Collection[Distribution]) -> None:
+        if not self._may_add or self._optional.issuperset(distributions):
+            return
+        self._optional.update(distributions)
+        if project := self._add_optional():
+            self.ref = self._send(project)
+            write_cache_file(self._file, sorted(one.name for one in self._optional))
+
+    def _add_optional(self) -> Project | None:
+        try:
+            return self._project.add_optional(self._optional)
+        except ConfigurationError as exc:
+            self._may_add = False
+            self._notices.add(f"Workers get no further optional packages, because {exc}")
+            return None
+
+    def _recall(self) -> set[Distribution]:
+        try:
+            names = msgspec.json.decode(self._file.read_bytes(), type=list[str])
+        except (OSError, msgspec.DecodeError):
+            return set()
+        return {one for one in list_installed().values() if one.name in names}
+
+    def _send(self, project: Project) -> ContentRef:
+        for warning in (*project.warnings, *project.dependencies.warnings):
+            self._notices.add(warning)
+        with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
+            project.write(Path(directory))
+            ref = self._upload(Path(directory))
+        if not self._packages:
+            self._notices.add(_describe(project, ref))
+        self._packages[ref] = project.dependencies.names
+        return ref
+
+
+def _read_environment(result: Result) -> EnvironmentReport | None:
+    if result.manifest is not None and result.manifest.outcomes:
+        return result.manifest.outcomes[0].environment
+    return decode_report(result.report).environment
+
+
+def _has_failed_for(result: Result, names: Collection[str]) -> bool:
+    """Return whether a failure mentions a module. Libraries often replace ``ImportError`` with another exception."""
+    texts = [result.detail or ""]
+    error = decode_report(result.report).error
+    while error is not None:
+        if ("builtins", "ImportError") in error.classes:
+            return bool(names)
+        texts.append(error.message)
+        error = error.cause
+    return any(re.search(rf"(?i)\b{re.escape(name)}\b", text) for name in names for text in texts)
+
+
+def _describe(project: Project, bundle: ContentRef) -> str:
+    dependencies = project.dependencies
+    paths = sorted(str(path) for path, file in project.files.items() if SITE_DIRECTORIES.isdisjoint(file.parts))
+    listed = ", ".join(paths[:_MAX_LISTED_FILES])
+    if len(paths) > _MAX_LISTED_FILES:
+        listed += f" and {len(paths) - _MAX_LISTED_FILES} more"
+    lines = [f"Sending code to the workers ({format_bytes(bundle.size_bytes)}):"]
+    if paths:
+        lines.append(f"{number_of(len(paths), 'file')}: {listed}")
+    installed = {path.parts[0].partition("-")[0] for path in project.files if path.parts[0].endswith("-info")}
+    if installed:
+        lines.append(f"the installed files of {', '.join(sorted(installed))}")
+    if names := {package.name for package in dependencies.lock.packages}:
+        lines.append(f"a list of {number_of(len(names), 'package')}, from {dependencies.source}")
+    if project.argv:
+        lines.append("the command line, which the code reads")
+    return "\n  ".join([*lines, f"version {bundle.cid}"])

@@ -1,0 +1,99 @@
+"""What a pool says about its code, and about the ways in which workers differ. It says each thing once."""
+
+from __future__ import annotations
+
+import collections
+import logging
+import os
+from collections.abc import Container, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Kind
+from swarm.formatting.counts import format_list, list_names
+from swarm.formatting.secrets import find_secret_files
+from swarm.formatting.terminal import escape_text
+
+if TYPE_CHECKING:
+    from swarm.code.dependencies import Dependencies
+
+__all__: list[str] = []
+
+#: What a function has done, and the remedy.
+_TEXTS: Final = {
+    Kind.MODULE: ("looked for modules that were not sent", "Name them in include=[...]."),
+    Kind.PATH: (
+        "looked for files that only this machine has",
+        "Pass pool.put(path), or name files beside the code in include=[...].",
+    ),
+    Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
+    Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
+    Kind.WRITTEN: ("wrote files that stay on its worker", "To get a file, return swarm.File(path)."),
+}
+#: The number of differences of one kind that a pool names.
+_MAX_NAMES: Final = 20
+
+_log = logging.getLogger("swarm.pool")
+
+
+class Notices:
+    """The messages that one pool has logged."""
+
+    def __init__(self) -> None:
+        self._messages: Final[set[str]] = set()
+        self._packages: Final[set[str]] = set()
+        self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
+
+    def add(self, message: str) -> None:
+        if message not in self._messages:
+            self._messages.add(message)
+            _log.warning("%s", escape_text(message))
+
+    def check_report(self, function: str, report: EnvironmentReport, dependencies: Dependencies) -> None:
+        """Warn if a worker has another version of Python, or has left out observations."""
+        if report.is_partial:
+            self.add(f"{function}() looked for too many things that its worker lacks.\nOnly the first were checked.")
+        if report.python == OWN_PYTHON:
+            return
+        lines = [f"Results may differ: a worker uses Python {report.python}, but this program has {OWN_PYTHON}."]
+        if report.python not in dependencies.pythons:
+            lines.append(f"The project's requires-python excludes {report.python}.")
+        counts = collections.Counter(package.name for package in dependencies.lock.packages)
+        if varying := [name for name, count in counts.items() if count > 1]:
+            lines.append(f"It may also have other versions of {list_names(varying)}.")
+        self.add("\n".join([*lines, f"Its owner can run 'uv python install {OWN_PYTHON}', and restart it."]))
+
+    def add_packages(self, function: str, names: Iterable[str], added: Container[str]) -> None:
+        """Name the packages that a call ran without. ``added`` are those that later calls get."""
+        new = sorted(set(names) - self._packages)
+        self._packages.update(new)
+        heading = f"Results may differ: {function}() ran without packages that you have:"
+        if sent := [name for name in new if name in added]:
+            self.add(f"{format_list(heading, sent)}\nNew calls and later runs get them.")
+        if others := [name for name in new if name not in added]:
+            self.add(f"{format_list(heading, others)}\nTo send them, import them in the function's module.")
+
+    def add_differences(self, function: str, differences: Iterable[tuple[Kind, str]]) -> None:
+        """Name the differences that are new. Of the files with one directory and suffix, the first stands for all."""
+        new = collections.defaultdict(list)
+        for kind, name in differences:
+            key = name
+            if kind in (Kind.PATH, Kind.WRITTEN) and "/" in name:
+                key = f"{os.path.dirname(name)}/*{os.path.splitext(name)[1]}"
+            named = self._named[kind]
+            if key not in named and len(named) <= _MAX_NAMES:
+                named.add(key)
+                new[kind].append(name if len(named) <= _MAX_NAMES else "and more, which are not listed")
+        for kind, names in new.items():
+            action, remedy = _TEXTS[kind]
+            ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
+            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
+
+
+def warn_of_secrets(path: Path) -> None:
+    """Name the private files that ``put`` is about to send."""
+    if lines := [f"{file}: {reason}" for file, reason in find_secret_files(path)]:
+        heading = "put() is sending these files, and workers' owners can read them:"
+        _log.warning(
+            "%s\nTo keep them here, put only the files that calls need.", format_list(heading, lines, len(lines))
+        )

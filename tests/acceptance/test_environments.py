@@ -1,0 +1,187 @@
+"""A sandboxed worker has the program's environment, or the pool says what differs."""
+
+import mimetypes
+import subprocess
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from swarm.content.calls import CODE_KIND
+from swarm.content.environment import OWN_PYTHON
+from tests.acceptance.harness import PROJECT, Scene, until
+from tests.acceptance.test_pool import result
+from tests.acceptance.test_sent_code import Lab, lock_package, run_bundle
+from tests.package_index import Index, list_files, write_files
+
+pytestmark = pytest.mark.xdist_group("environments")  # so that the swarm is started only once
+
+MAIN = """
+if __name__ == "__main__":
+    import sys, swarm
+    with swarm.Pool() as pool:
+        print([future.result() for future in [pool.submit(f) for _ in range(3)]])
+    if sys.argv[1:]:
+        print([future.result() for future in swarm.Pool().attach(pool.job)])
+"""
+LOOKUPS = """
+import configparser, glob, importlib, os, shutil, subprocess, tempfile
+from contextlib import suppress
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+SCALE = os.environ.get("LAB_" + "SCALE")
+
+def f():
+    configparser.ConfigParser().read("settings.ini")
+    list(os.walk("pictures")), glob.glob("*.csv"), list(HERE.rglob("*.tsv"))
+    (HERE.parent / "above.txt").exists(), os.access("model.bin", os.R_OK), (Path.home() / ".labrc").is_file()
+    [os.path.exists(f"parts/{number}.txt") for number in range(1000)]
+    with suppress(ImportError):
+        importlib.import_module("plug" + "in")
+    with suppress(OSError):
+        subprocess.run(["lab-tool"])
+    for directory in (Path("/tmp/results"), Path.home() / ".lab"):
+        directory.mkdir(exist_ok=True)
+        (directory / "out.txt").write_text("")
+    return {name: value for name, value in os.environ.items() if name.startswith("APP_")}
+"""
+HARMLESS = """
+import glob, importlib.metadata, mimetypes, os, pickle, platform, shutil, socket, subprocess, tempfile, zoneinfo
+from pathlib import Path
+import cachinglib, swarm
+
+os.environ.setdefault("LAB_MODE", "fast")
+
+class Reader:
+    opener = open
+
+def f():
+    with tempfile.TemporaryDirectory() as directory:
+        shutil.copy2(__file__, f"{directory}/copy")
+        os.listdir(directory), tempfile.mkstemp()
+    Reader().opener(__file__).close(), pickle.loads(pickle.dumps(os.stat))(".")
+    list(importlib.metadata.distributions())
+    os.path.exists("nowhere.txt"), os.getenv("UNSET"), os.environ["HOME"], shutil.which("absent"), glob.glob("*.py")
+    subprocess.run(["true"], env=os.environ.copy()), platform.platform(), zoneinfo.ZoneInfo("UTC")
+    return socket.gethostbyname("localhost"), mimetypes.guess_type("a.docx")[0]
+"""
+CACHING_LIBRARY = """
+import os
+os.getenv("LAB_SCALE"), os.path.exists("/etc/passwd"), os.path.exists(os.path.expanduser("~/.labrc"))
+os.makedirs(os.path.expanduser("~/.cache/lib"), exist_ok=True)
+open(os.path.expanduser("~/.cache/lib/fonts.json"), "w").close()
+"""
+ARITHMETIC = """
+import sys, zoneinfo
+def f():
+    return sys.version_info.minor, sum([0.1] * 10), zoneinfo.ZoneInfo("Europe/Berlin").key
+"""
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("environments")) as scene:
+        yield Lab(scene)
+
+
+def run(lab, directory, source, *arguments, **variables):
+    """Run a program, and return its output and the warnings that follow the notice about its code."""
+    write_files(directory, {"job.py": textwrap.dedent(source) + MAIN})
+    done = lab.run_program(directory / "job.py", *arguments, **variables)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip(), done.stderr.partition("  version ")[2].partition("\n")[2]
+
+
+def install(index, directory, name, source="", **options):
+    index.add(name, "1.0", source, **options)
+    write_files(directory / "site", list_files(name, "1.0", source, **options))
+
+
+def test_what_only_one_machine_has_is_named_once(lab, tmp_path):
+    project = tmp_path / "project"
+    paths = ["settings.ini", "a.csv", "deep/b.tsv", "model.bin", "home/.labrc", "parts/777.txt", "plugin.py"]
+    write_files(project, dict.fromkeys([*paths, "pictures/a.png", "../above.txt", "bin/lab-tool"], ""))
+    (project / "bin/lab-tool").chmod(0o755)
+    _, warnings = run(lab, project, LOOKUPS, LAB_SCALE="2", APP_COLOUR="red", PATH=f"{project}/bin:/usr/bin")
+    named = [line.strip() for line in warnings.splitlines() if line.startswith("  ")]
+    others = ["pictures", f"{tmp_path}/above.txt", "lab-tool", "LAB_SCALE", "APP_COLOUR"]
+    assert sorted(named) == sorted([*paths, *others, "/tmp/results/out.txt", "~/.lab/out.txt"])
+
+
+def test_harmless_lookups_cause_no_warning(lab, tmp_path):
+    install(lab.index, tmp_path, "cachinglib", CACHING_LIBRARY)
+    write_files(tmp_path, {"home/.labrc": "", "unrelated.txt": ""})
+    expected = [("127.0.0.1", mimetypes.guess_type("a.docx")[0])] * 3
+    assert run(lab, tmp_path, HARMLESS, LAB_SCALE="2", LANG="de_DE.UTF-8") == (str(expected), "")
+
+
+def test_calls_that_fail_for_a_package_are_repeated_with_it(lab, tmp_path):
+    install(lab.index, tmp_path, "sheets", "def save():\n  import sheetwriter\n  return sheetwriter.VERSION")
+    install(lab.index, tmp_path, "sheetwriter")
+    source = "import sheets\ndef f(): return sheets.save()"
+    results = str(["1.0"] * 3)
+    assert run(lab, tmp_path, source, "attach") == (
+        f"{results}\n{results}",
+        "Repeating calls of job.f() with sheetwriter.\n",
+    )
+    assert run(lab, tmp_path, source) == (results, "")
+
+
+def test_an_import_that_fails_for_metadata_is_repeated(lab, tmp_path):
+    install(lab.index, tmp_path, "described")
+    source = "from importlib.metadata import version\nVERSION = version('described')\ndef f(): return VERSION"
+    assert run(lab, tmp_path, source)[0] == str(["1.0"] * 3)
+
+
+def test_a_package_that_a_call_did_without_is_named_and_added(lab, tmp_path):
+    plugin = {"theme-1.0.dist-info/entry_points.txt": "[lab.themes]\ndark = theme"}
+    install(lab.index, tmp_path, "theme", extra_files=plugin)
+    source = "from importlib.metadata import entry_points\ndef f(): return len(entry_points(group='lab.themes'))"
+    _, warnings = run(lab, tmp_path, source)
+    assert warnings.endswith("ran without packages that you have:\n  theme\nNew calls and later runs get them.\n")
+    assert run(lab, tmp_path, source) == ("[1, 1, 1]", "")
+
+
+def test_an_optional_package_that_workers_cannot_install_is_dropped(lab, tmp_path):
+    private = Index(tmp_path / "private")
+    install(private, tmp_path, "inhouse")
+    install(lab.index, tmp_path, "tolerant", "try:\n  import inhouse\nexcept ImportError:\n  pass")
+    source = "import tolerant\ndef f(): return 1"
+    output, warnings = run(lab, tmp_path, source, PIP_EXTRA_INDEX_URL=private.directory.as_uri())
+    assert output == "[1, 1, 1]"
+    assert "without the optional inhouse" in warnings
+
+
+def test_the_code_may_have_an_older_attrs_than_the_child_needs(lab):
+    lock = lock_package("oldattrs", lab.index.add("oldattrs", "1.0", extra_files={"attr/__init__.py": "AGE = 21"}))
+    assert result(run_bundle(lab.connect(), lock=lock, source="import attr\ndef f(): return attr.AGE")) == 21
+
+
+@pytest.mark.parametrize("sandbox", ["on", "off"])
+def test_a_call_runs_on_the_callers_version_of_python(lab, sandbox):
+    prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
+    for wheel in prefix.glob("wheels/*.whl"):
+        lab.index.add_wheel(wheel)
+    options = ("--accept-code-from", "carol", "--sandbox", sandbox)
+    worker = lab.start_worker(f"modern-{sandbox}", *options, PATH=f"{prefix}/bin:/usr/bin:/bin")
+    lock = lock_package("absent", "0" * 64)
+    lock["packages"][0]["marker"] = "python_version < '3.14'"
+    fields = {"labels": ["python:3.14"], "python": "3.14", "needs_python": True}
+    assert result(run_bundle(lab.connect("carol"), lock=lock, source=ARITHMETIC, **fields)) == [
+        14,
+        1.0,
+        "Europe/Berlin",
+    ]
+    worker.process.stop()
+
+
+def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering_that(lab, tmp_path):
+    variables = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": tmp_path.as_uri()}
+    worker = lab.start_worker("offline", "--accept-code-from", "carol", "--label", "offline", **variables)
+    client = lab.connect("carol")
+    labels = ["offline", "python:3.14"]
+    future = run_bundle(client, labels=labels, python="3.14")
+    assert client.result(client.task(future.id)).manifest.outcomes[0].environment.python == OWN_PYTHON
+    until(lambda: not client.kind_support(CODE_KIND, labels=labels).workers, "the label to be withdrawn")
+    worker.process.stop()
