@@ -67,10 +67,9 @@ def select_content(page: str) -> LexborNode | None:
     prune_page(body, count_letters(body, evidence))
 
     counts = count_letters(body, evidence)
-    scope = _find_outweighed_main(body, counts) or body
-    content = _find_article(scope, counts) if is_article else None
+    content = _find_article(body, counts) if is_article else None
     if content is None:
-        content = _find_page_content(scope, counts)
+        content = _find_page_content(body, counts)
         if title:
             _attach_introduction(body, content, counts)
     if title and content.css_first("h1") is None and content.first_child is not None:
@@ -103,16 +102,6 @@ def _read_evidence(page: str, body: LexborNode, *, is_article: bool) -> Evidence
     has_posts = not is_article and not body.css_first(f"{MAIN}, article")
     text = trafilatura.extract(page, fast=is_article, favor_recall=not is_article, include_comments=has_posts)
     return Evidence(text or "")
-
-
-def _find_outweighed_main(body: LexborNode, counts: Counts) -> LexborNode | None:
-    """Return the only ``main`` element if it has the title and is no mere banner, although most text is outside it."""
-    mains = body.css(f":is({MAIN})")
-    if len(mains) != 1 or not mains[0].css_first("h1"):
-        return None
-    letters = counts[mains[0].mem_id]
-    is_banner = letters.total < _MIN_ARTICLE_LETTERS and len(mains[0].css("h2, h3, section")) < 2
-    return None if is_banner or 2 * letters.kept > counts[body.mem_id].kept else mains[0]
 
 
 def _find_article(body: LexborNode, counts: Counts) -> LexborNode | None:

@@ -84,15 +84,15 @@ def test_page_of_closed_questions_is_whole(head: str) -> None:
     assert read_added_words(f"<html>{head}<main><h1>FAQ</h1>{items}</main>") == "FAQ Why 0 Why 1"
 
 
-@on_any_page
-@pytest.mark.parametrize("layout", ["{consent}{main}", "{main}{consent}"])
-def test_longer_text_outside_a_titled_main_is_left_out(head: str, layout: str) -> None:
-    notice = "We and our partners store cookies on your device to measure how the site is used, for purpose"
-    consent = "".join(f"<p>{notice} {number}. You can withdraw your consent at any time.</p>" for number in range(6))
-    sections = "".join(f"<section><h2>Step {number}</h2><p>Pour cup {number}.</p></section>" for number in range(5))
-    page = layout.format(consent=f"<div id=consent>{consent}</div>", main=f"<main><h1>Tea</h1>{sections}</main>")
-    steps = [f"## Step {number}\n\nPour cup {number}." for number in range(5)]
-    assert convert(f"<html>{head}<body>{page}") == "\n\n".join(["# Tea", *steps])
+@pytest.mark.parametrize("head", ["", UNDATED])
+def test_sections_after_a_short_main_are_kept(head: str) -> None:
+    lead = "We have blended tea in the same small workshop for forty years. " * 6
+    texts = [
+        f"In year {number}, we planted another field and sold its leaves at the market. " * 4 for number in range(6)
+    ]
+    sections = "".join(f"<section><h2>Part {n}</h2><p>{text}</p></section>" for n, text in enumerate(texts))
+    markdown = convert(f"<html>{head}<body><main><h1>Our story</h1><p>{lead}</p></main>{sections}")
+    assert [text for text in (lead, *texts) if text.strip() not in markdown] == []
 
 
 @on_any_page
