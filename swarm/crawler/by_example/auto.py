@@ -11,6 +11,7 @@ from swarm.content.steps import TEMPLATES
 from swarm.crawler.by_example.sampling import Sampler
 from swarm.crawler.by_example.site import open_site
 from swarm.crawler.extract import analyses
+from swarm.crawler.extract.auto.page_types import ITEM_SELECTORS
 from swarm.crawler.jobs.crawls import build_rules
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.parsing.parser import open_parser
@@ -32,7 +33,7 @@ def add_templates(
     rules, request = build_rules(job), request or PLAIN
     is_single_page = rules.scope == "page" and len(rules.start) == 1
     # A rendered page takes many requests, and a POST may have effects.
-    if job.render or request.method != "GET" or is_single_page:
+    if any((job.render, request.method != "GET", is_single_page, job.spec["each"] not in ITEM_SELECTORS)):
         return
     support = client.kind_support("crawl-page")
     if support is None or not support.has_templates:

@@ -54,6 +54,7 @@ class Evidence:
         row_count: The number of rows on that page.
         sampled_each: The row selector, limited to some of the rows if there are many.
         candidates: The candidates by field.
+        final: The chosen candidates, once ``kind_options`` depend on them.
         own: The rows of that page.
         similar: The rows of similar pages, by URL.
         other: The rows of pages of another kind, by URL.
@@ -70,6 +71,7 @@ class Evidence:
     row_count: int
     sampled_each: str | None
     candidates: Mapping[str, Sequence[Candidate]]
+    final: dict[str, Candidate] = attrs.field(factory=dict)
     own: Rows = attrs.field(factory=list)
     similar: dict[str, Rows] = attrs.field(factory=dict)
     other: dict[str, Rows] = attrs.field(factory=dict)
@@ -82,12 +84,14 @@ class Evidence:
 
     def choose_candidates(self) -> dict[str, Candidate]:
         """Return the best candidate of each field."""
+        if self.final:
+            return self.final
         similar, other = ([row for rows in pages.values() for row in rows] for pages in (self.similar, self.other))
         return {name: choose_candidate(one, self.own, similar, other) for name, one in self.candidates.items()}
 
     def leave_out(self, urls: Sequence[str], options: dict[str, Any]) -> None:
         """Record the options that leave out some pages. The candidates that they were verified with become final."""
-        self.candidates = {name: [candidate] for name, candidate in self.choose_candidates().items()}
+        self.final = self.choose_candidates()
         self.similar = {url: rows for url, rows in self.similar.items() if url not in urls}
         self.errors = {url: error for url, error in self.errors.items() if url not in urls}
         self.kind_options = options

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from swarm.crawler.by_example.evidence import Evidence, list_values
 from swarm.crawler.extract.learning.findings import Candidate
-from swarm.crawler.extract.learning.learn import FRAGILE_COST
+from swarm.crawler.extract.learning.learn import FRAGILE_COST, MIN_EXCERPT_CHARS
+from swarm.crawler.extract.learning.locate import fold
+from swarm.crawler.extract.learning.paths import POSITION_COST
+from swarm.crawler.extract.parse import is_found
 from swarm.crawler.extract.required import ROW_CONDITION
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS
@@ -62,7 +66,31 @@ def list_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobD
             yield f"{name} has the same value on every checked page, so its selector may match the wrong element"
         if candidate.cost >= FRAGILE_COST:
             yield f"{name} is selected by its position or the text around it, which may differ on other pages"
+        yield from islice(_list_disagreements(evidence, name, candidate.expression), 1)
     yield from _list_row_warnings(evidence, chosen, job)
+
+
+def _list_disagreements(evidence: Evidence, name: str, chosen: str) -> Iterator[str]:
+    """Yield the values for which a reliable selector that also fits the example gives another one."""
+    rows = [(url, row) for url, page in evidence.similar.items() for row in page]
+    for rival in (one.expression for one in evidence.candidates[name] if one.cost < POSITION_COST):
+        is_constant = all(row[rival] == evidence.own[0][rival] for _, row in rows)  # as in a menu
+        if is_constant or any(_differ(row[chosen], row[rival]) for row in evidence.own):
+            continue
+        for url, row in rows:
+            if _differ(row[chosen], row[rival]):
+                yield (
+                    f"{name} is {_shorten(row[chosen])} on {url}, but {rival} also fits the example and gives "
+                    f"{_shorten(row[rival])}; if that is right, take the examples from that page"
+                )
+
+
+def _differ(one: object, other: object) -> bool:
+    """Return whether two values conflict. A text does not conflict with an excerpt."""
+    if isinstance(one, str) and isinstance(other, str):
+        short, long = sorted((fold(text).rstrip(".…") for text in (one, other)), key=len)
+        return short not in ("", long) and (len(short) < MIN_EXCERPT_CHARS or short not in long)
+    return is_found(one) and is_found(other) and one != other
 
 
 def _list_row_warnings(evidence: Evidence, chosen: Mapping[str, Candidate], job: JobDefinition) -> Iterator[str]:

@@ -6,6 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from swarm.crawler.extract.auto.page_types import ITEM_SELECTORS
 from swarm.crawler.extract.templates import count_names, find_shared_names, group_pages
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.links.scope import matches
@@ -20,8 +21,6 @@ __all__: list[str] = []
 
 #: A page should have had rows if it has this share of the names that all of its template's pages with rows have.
 MIN_SHARE: Final = 0.8
-#: With these row selectors, every page of a template is expected to have a row.
-_ITEM_SELECTORS: Final = ("auto:product", "auto:article")
 
 
 class Templates:
@@ -69,7 +68,7 @@ class Templates:
         for pattern, (page, *others) in _group_by_pattern(lost).items():
             count = 1 + len(others)
             # At other URLs, an item's template may frame something else, such as a form for its reviews.
-            is_item = spec.get("each") in _ITEM_SELECTORS and self._siblings.find(page.url).pages_with_rows
+            is_item = spec.get("each") in ITEM_SELECTORS and self._siblings.find(page.url).pages_with_rows
             kind = catalog.MISSED_ITEMS if is_item else catalog.ROWLESS_PAGES
             total, example = found.get(kind, (0, page.url))
             found[kind] = (total + (page.similar if count == sampled[pattern] else count), example)

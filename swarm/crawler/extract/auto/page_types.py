@@ -59,6 +59,8 @@ PAGE_TYPES: Final[Mapping[str, PageType]] = {
     "list": PageType("lists.find.find_records", ("title", "url", "image", "price", "date", "text")),
     "table": PageType("table.find_table_rows", ("_table",)),
 }
+#: With these row selectors, every page of a template is expected to have a row.
+ITEM_SELECTORS: Final = tuple(f"auto:{name}" for name, kind in PAGE_TYPES.items() if kind.is_whole_page)
 
 
 def find_rows(page_type: str, page: HtmlPage, data: PageData, **options: Any) -> list[AutoRow]:

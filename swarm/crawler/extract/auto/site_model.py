@@ -19,13 +19,12 @@ from swarm.crawler.extract.auto.page_types import PAGE_TYPES, AutoRow, find_rows
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.page_data import PageData
-from swarm.crawler.extract.selectors import read_element_css
 from swarm.crawler.extract.templates import count_names, group_pages
 from swarm.crawler.extract.xml_tree import XmlPage
 
 __all__: list[str] = []
 
-#: Fewer pages or rows may agree by chance.
+#: Fewer pages may agree by chance.
 MIN_AGREEING: Final = 3
 #: A single name, such as that of a price, does not identify a template.
 MIN_MARKERS: Final = 2
@@ -42,7 +41,7 @@ class SiteModel(NamedTuple):
 
     Attributes:
         blocks: The blocks of links that every page has.
-        values: The rows, images and paragraphs that every page of a template has, and the place of its text.
+        values: The paragraphs that every article of a template has, and the place of its text.
         templates: For each template of items, the names that its pages have exactly once.
     """
 
@@ -70,34 +69,26 @@ class SiteModel(NamedTuple):
             if options["has_template"] and page_type == "article":
                 options["is_text"] = lambda element: _digest(_describe_place(element)) in self.values
         rows = find_rows(page_type, page, data, **options)
-        if not self.values:
-            return rows
-        return [self._clean(row, page_type) for row in rows if _digest(_describe(row)) not in self.values]
+        if self.values and page_type == "article":
+            return [self._trim_text(row) for row in rows]
+        return rows
 
-    def _clean(self, row: AutoRow, page_type: str) -> AutoRow:
-        values = dict(row.values)
-        if page_type == "article":
-            paragraphs = values["text"].split(_PARAGRAPH_BREAK)
-            for edge in (0, -1):
-                while len(paragraphs) > 1 and _digest(_NUMBER.sub("0", paragraphs[edge])) in self.values:
-                    del paragraphs[edge]
-            values["text"] = _PARAGRAPH_BREAK.join(paragraphs)
-        elif page_type == "list" and _digest(str(values["image"])) in self.values:
-            values["image"] = None
-        return attrs.evolve(row, values=values)
+    def _trim_text(self, row: AutoRow) -> AutoRow:
+        paragraphs = row.values["text"].split(_PARAGRAPH_BREAK)
+        for edge in (0, -1):
+            while len(paragraphs) > 1 and _digest(_NUMBER.sub("0", paragraphs[edge])) in self.values:
+                del paragraphs[edge]
+        return attrs.evolve(row, values={**row.values, "text": _PARAGRAPH_BREAK.join(paragraphs)})
 
 
 def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: str) -> tuple[str, list[str]]:
-    """Return the model of a sample as text, and the values that it leaves out. ``each`` is ``auto:TYPE``."""
-    page_type, _, tables = each.partition(":")[2].partition(" ")
+    """Return the model of a sample as text, and the paragraphs that it leaves out. ``each`` is ``auto:TYPE``."""
+    page_type = each.partition(":")[2]
     sample = [(page, data) for page, data in pages if isinstance(page, HtmlPage) and data.is_html]
     names = [count_names(data.source) for _, data in sample]
     groups = group_pages(names)
     model = SiteModel(_find_shared_blocks(sample, page_type) if len(groups) > 1 else ())
-    rows = []
-    for page, data in sample:
-        options = {"within": page.elements(read_element_css("each", tables) or "")} if tables else {}
-        rows.append(model.find_rows(page_type, page, data, **options))
+    rows = [model.find_rows(page_type, page, data) for page, data in sample]
     values: list[str] = []
     templates = []
     places = []
@@ -105,10 +96,9 @@ def learn_model(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]], *, each: s
         # One item may have several URLs.
         distinct = {tuple(map(_describe, rows[index])): rows[index] for index in group if rows[index]}
         if len(distinct) > 1:
-            values += _find_constants([*distinct.values()], page_type)
-            if PAGE_TYPES[page_type].is_whole_page:
-                templates.append(_find_markers(names, group, rows))
+            templates.append(_find_markers(names, group, rows))
             if page_type == "article":
+                values += _find_constant_paragraphs([*distinct.values()])
                 places += _find_usual_place([*distinct.values()])
     values = list(dict.fromkeys(values))[:MAX_FURNITURE]
     return SiteModel(model.blocks, [*map(_digest, values + places)], [*filter(None, templates)]).format(), values
@@ -164,36 +154,12 @@ def _find_markers(names: Sequence[Counter[str]], group: Sequence[int], rows: Seq
     return [*map(_digest, in_order)][:MAX_MARKERS]
 
 
-def _find_constants(pages: Sequence[Sequence[AutoRow]], page_type: str) -> list[str]:
-    """Return the furniture among the rows of a template's pages."""
-    if page_type == "article":
-        return _find_constant_paragraphs([rows[0].values["text"].split(_PARAGRAPH_BREAK) for rows in pages])
-    return [] if page_type == "product" else _find_constant_rows(pages, page_type)
-
-
-def _find_constant_rows(pages: Sequence[Sequence[AutoRow]], page_type: str) -> list[str]:
-    """Return the repeated rows that are unlike the records, and the image that all records of a list share."""
-    repeated = set.intersection(*({*map(_describe, rows)} for rows in pages))
-    records = [row for rows in pages for row in rows if _describe(row) not in repeated]
-    if len(records) < MIN_AGREEING * len(pages):
-        return []
-    # A pinned post is repeated too, but it is a record like the others.
-    constants = [
-        _describe(row)
-        for row in pages[0]
-        if _describe(row) in repeated and all(_count_differences(row, record) > 1 for record in records)
-    ]
-    if 2 * len(constants) > MAX_FURNITURE:  # a whole table, of which the model could hold only a part
-        constants = []
-    images = {row.values["image"] for row in records} if page_type == "list" else set()
-    return [*constants, *filter(None, images)] if len(images) == 1 else constants
-
-
-def _find_constant_paragraphs(texts: Sequence[Sequence[str]]) -> list[str]:
+def _find_constant_paragraphs(pages: Sequence[Sequence[AutoRow]]) -> list[str]:
     """Return the first or last paragraph if every text has exactly the same, and it has no number but 0.
 
     A few pages can agree on a quantity by chance. A 0 is taken for a counter, which is higher on other pages.
     """
+    texts = [rows[0].values["text"].split(_PARAGRAPH_BREAK) for rows in pages]
     if len(texts) < MIN_AGREEING or any(len(text) < 2 for text in texts):
         return []
     constants = []
@@ -202,15 +168,6 @@ def _find_constant_paragraphs(texts: Sequence[Sequence[str]]) -> list[str]:
         if all(text[edge] == paragraph for text in texts) and _NUMBER.sub("0", paragraph) == paragraph:
             constants.append(paragraph)
     return constants
-
-
-def _count_differences(row: AutoRow, other: AutoRow) -> int:
-    """Count the columns in which only one of two rows has a value, or only one has a number."""
-
-    def classify(value: object) -> tuple[bool, bool]:
-        return value is None, _NUMBER.search(str(value)) is not None
-
-    return sum(classify(value) != classify(other.values.get(name)) for name, value in row.values.items())
 
 
 def _find_unique(counts: Counter[str]) -> set[str]:

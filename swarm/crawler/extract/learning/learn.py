@@ -143,7 +143,8 @@ def choose_candidate(
         candidates: The candidates of one field.
         own: The rows of the page with the example. A row has the value of each candidate, by expression.
         similar: The rows of similar pages, where a candidate should give other values.
-        other: The rows of pages of another kind, where it should give none.
+        other: The rows of pages of another kind, where it should give none. This only decides between candidates
+            that give the same values.
     """
 
     def rate(candidate: Candidate) -> float:
@@ -153,11 +154,12 @@ def choose_candidate(
             candidate.cost
             + MISS_COST * sum(not is_found(value) for value in values) / max(len(values), 1)
             + CONSTANT_COST * (len(distinct) == 1)
-            + OTHER_PAGE_COST * any(is_found(row[candidate.expression]) for row in other)
             + EXCERPT_COST * any(_is_excerpt(row, candidate, candidates) for row in similar)
         )
 
-    return min(candidates, key=rate)
+    best = min(candidates, key=rate).expression
+    equal = [one for one in candidates if all(row[one.expression] == row[best] for row in (*own, *similar))]
+    return min(equal, key=lambda one: rate(one) + OTHER_PAGE_COST * any(is_found(row[one.expression]) for row in other))
 
 
 def _is_excerpt(row: Mapping[str, Any], candidate: Candidate, candidates: Sequence[Candidate]) -> bool:

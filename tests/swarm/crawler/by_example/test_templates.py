@@ -1,6 +1,7 @@
 """Pages with one template get one extractor, which is learned from a sample of the site."""
 
 import random
+import zlib
 
 import pytest
 
@@ -173,35 +174,46 @@ def build_members(first="", last=""):
     }
 
 
-def test_a_header_and_a_footer_that_every_page_repeats_are_not_rows():
-    rows = read_auto(build_members("<tr><td>Name<td>Joined<td>Posts", "<tr><td colspan=3>Sorted by date"), "table")
+def test_a_row_that_every_page_repeats_is_kept():
+    pages = build_members("<tr><th>Name<th>Joined<th>Posts", "<tr><td>Admin<td>Never<td>None")
+    spec = JobDefinition("crawl", [ORIGIN], {"auto": "table"}).spec
+    stored_model = f"/{zlib.crc32(b'Admin | Never | None'):x}"  # as 0.3.0 learned it
 
-    assert [[*row.values()][1] for page in rows.values() for row in page] == NAMES
-
-
-@pytest.mark.parametrize(("count", "expected"), [(1, 4), (20, 24)])
-def test_a_repeated_table_is_left_out_only_as_a_whole(count, expected):
-    rows = "".join(f"<tr><td>Exactly<td>{number}" for number in range(count))
-    pages = {path: f"{html}<table><tr><th>Name<th>Sort{rows}</table>" for path, html in build_members().items()}
-
-    assert [len(page) for page in read_auto(pages, "table").values()] == [expected] * 3
+    for rows in (read_auto(pages, "table"), read_rows(pages, spec | {TEMPLATES: stored_model})):
+        assert [len(page) for page in rows.values()] == [5] * 3
 
 
-@pytest.mark.parametrize(("cells", "expected"), [("<td>2000-01-01<td>99", 5), ("<td>Never<td>-", 4)])
-def test_a_pinned_row_is_kept_only_if_it_resembles_the_others(cells, expected):
-    rows = read_auto(build_members(f"<tr><td>Admin{cells}"), "table")
-
-    assert [len(page) for page in rows.values()] == [expected] * 3
-
-
-@pytest.mark.parametrize("image", ["topic", "{0}"])
-def test_an_icon_that_all_records_share_is_not_their_image(image):
-    record = "<li class=topic><img src=/" + image + ".png><h3><a href=/t/{0}>About the {1}</a></h3><p>{2}"
+def test_an_image_that_all_sampled_records_share_is_kept():
+    record = "<li class=topic><img src=/logo.png><h3><a href=/t/{0}>About the {1}</a></h3><p>{2}"
     records = [record.format(number, name, TEXT.format(name)) for number, name in enumerate(NAMES)]
     pages = {f"/board?page={n + 1}": f"<h1>Board</h1><ul>{''.join(records[6 * n : 6 * n + 6])}</ul>" for n in range(2)}
 
     images = [row["image"] for page in read_auto(pages, "list").values() for row in page]
-    assert images == ([None] * 12 if image == "topic" else [f"{ORIGIN}/{number}.png" for number in range(12)])
+    assert images == [f"{ORIGIN}/logo.png"] * 12
+
+
+@pytest.mark.parametrize(
+    ("template", "values"),
+    [
+        ("<h1>{}</h1><p>Hello.</p><p>Next message: <a href=/m/{}>{}</a></p>", NAMES),
+        (
+            "<b class=cost>{}</b><div class=pair>Goes well with <a href=/m/{}>{}</a></div>",
+            ["$5", "$6", "$7", "$8", "$9"],
+        ),
+    ],
+    ids=["subject", "price"],
+)
+def test_an_example_is_not_read_from_another_item_with_the_same_value(template, values):
+    own = [values[0], *values]
+    pages = {f"/m/{n}": "<a href=/>Index</a>" + template.format(own[n], (n + 1) % 5, own[n + 1]) for n in range(5)}
+    pages["/"] = f"<h1>Index</h1><ul class=index>{link_to(pages)}<b class=cost>$1</b></ul>"
+    with serve(pages) as site:
+        urls = [f"{site.url}/m/0"]
+        learned = learn_selectors(JobDefinition("crawl", urls, {"example": {"value": own[0]}, **LOCAL}), urls, None)
+
+    assert [row["value"] for (row,) in read_rows(pages, learned.job.spec).values()] == own[:5]
+    (warning,) = learned.warnings
+    assert sum(repr(value) in warning for value in values) == 2
 
 
 def test_examples_on_a_site_with_one_script_give_every_product_and_no_other_page():
@@ -319,7 +331,12 @@ def test_failed_pages_count_towards_max_pages(max_pages):
 def test_only_the_later_pages_of_a_pagination_are_sampled():
     pages = {"/members": link_to(["/about", "/members?sort=name", "/members?page=2"]), "/members?page=2": "<p>"}
 
-    assert sample_site(pages, start="/members", auto="table", next="a")[0][1:] == ["/members", "/members?page=2"]
+    assert sample_site(pages, start="/members", next="a")[0][1:] == ["/members", "/members?page=2"]
+
+
+@pytest.mark.parametrize("page_type", ["list", "table"])
+def test_nothing_is_sampled_for_lists_and_tables(page_type):
+    assert sample_site(build_shop(), auto=page_type)[0] == []
 
 
 def test_nothing_is_sampled_for_an_older_root():
