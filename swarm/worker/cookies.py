@@ -6,10 +6,10 @@ not part of the result, which is written to the worker's disk.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, TypeVar
+from urllib.parse import parse_qsl, unquote_plus
 
 import trio
 from msgspec.structs import replace
@@ -35,8 +35,6 @@ _CALL_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 1.0
 #: Per page. The first may yield a session that another task requested and that has also expired.
 _MAX_RENEWALS: Final = 2
-#: A parameter's value that has the form of a language tag or a currency code.
-_VERSION_CODE: Final = re.compile(r"=([a-z]{2}(?:[-_][A-Za-z]{2,4})?|[A-Z]{3})(?=[&;]|$)")
 
 
 class SharedCookies:
@@ -60,7 +58,8 @@ class SharedCookies:
         self._evidence = grant.task.login_evidence
         self._watch = watch
         is_discovered = grant.task.spec.get("depth") and "step" not in grant.task.spec
-        self._version_codes = set(_VERSION_CODE.findall(grant.task.url) if is_discovered else ())
+        query = grant.task.url.partition("?")[2] if is_discovered else ""
+        self._query_values = {value.lower() for _, value in parse_qsl(query.replace(";", "&"))}
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
         """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""
@@ -119,7 +118,8 @@ class SharedCookies:
 
     async def _save_changes(self) -> None:
         if changes := self._jar.take_changes():
-            if any(cookie.value in self._version_codes for cookie in changes):
+            stored = {unquote_plus(cookie.value or "").strip('"').lower() for cookie in changes}
+            if stored & self._query_values:
                 self._losses.add(LossCode.SWITCHED_VERSION)
             update = CookieUpdate(fence=self._fence, cookies=changes)
             dropped = await _call_with_retries(partial(self._save, self._task, update))

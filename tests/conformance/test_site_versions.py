@@ -64,7 +64,7 @@ def test_a_translation_does_not_change_the_crawls_session(site, crawl):
 def test_another_link_that_stores_a_currency_is_a_doubt(site, crawl):
     fill_shop(site, '<a href="/?currency=EUR">€</a><a href="/?sort=price">Sort</a>', lambda cookies: "eur" in cookies)
     site.pages["/?currency=EUR"] = set_cookie(html("Euros", "/p/1"), "currency=EUR")
-    site.pages["/?sort=price"] = set_cookie(html("Sorted"), "sort=price")
+    site.pages["/?sort=price"] = set_cookie(html("Sorted"), "sorted=1")
 
     run = crawl()
 
@@ -74,3 +74,11 @@ def test_another_link_that_stores_a_currency_is_a_doubt(site, crawl):
     without_jar = crawl(request=RequestOptions(cookie_jar=False))
     assert (without_jar.rows, without_jar.report.findings) == (["$10.50"] * 6, ())
     assert not crawl("/?currency=EUR", exclude=("/?*",)).report.find("switched_version")
+
+
+def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
+    for setting in ("vat=off", "store=2", "region=New%20York"):
+        site.pages[f"/?{setting}"] = set_cookie(html(f"<h1>{setting}</h1>"), setting)
+    site.page("/", *site.pages)
+
+    assert crawl().report.find("switched_version").count == 3
