@@ -26,7 +26,7 @@ class Fingerprint(Response, frozen=True, kw_only=True):
 
     #: Digest of the words and images, without numbers. All empty pages of a calendar share it. See ``text``.
     template: _Digest = ""
-    #: Digest of the headings and rows. A page is merged with its canonical page only if they share it.
+    #: Digest of the headings and rows. It stands for ``content`` if that is empty, as it is before 0.4.0.
     outline: _Digest = ""
     #: The target of ``rel=canonical``.
     canonical: Url | None = None
@@ -37,8 +37,10 @@ class Fingerprint(Response, frozen=True, kw_only=True):
     noindex: bool = False
     #: The response isn't a web page, and had neither links nor rows.
     is_file: bool = False
-    #: Other pages that name ``canonical`` and have the same ``outline`` are the same page.
+    #: Other pages that name ``canonical`` and have the same ``content`` are the same page.
     shares_canonical: bool = False
+    #: Digest of ``outline`` and the text outside menus. A page is merged with its canonical page only if they share it.
+    content: _Digest = ""
 
 
 class Outlinks(Response, frozen=True, kw_only=True):

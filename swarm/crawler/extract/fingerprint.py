@@ -39,6 +39,12 @@ _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
 _ADDRESS_VALUE: Final = re.compile(r"(?<==)(?:/|%2F|https?(?::|%3A))[^&]*")
 #: A URL with a number or a query, unlike that of a section or of a script without its parameters.
 _ITEM_URL: Final = re.compile(r"\w+://[^/]*/.*[\d=]")
+#: What may depend on the route to a page. The only link in a paragraph or a cell is part of its text.
+_MENUS: Final = (
+    ":is(nav, aside, [role=navigation], [class*=breadcrumb i]):not(html, body, :has(h1)),"
+    " a[href]:not(p > :only-of-type, td > :only-of-type, dd > :only-of-type)"
+)
+_ALPHANUMERIC: Final = re.compile(r"\w")
 
 
 def fingerprint(
@@ -67,7 +73,8 @@ def fingerprint(
     rows = records.decode()
     lines = rows.split("\n")[:-1]
     outline, item_name = _read_outline(page, rows)
-    visible = page.take_text()
+    visible, own_texts = page.take_text(_MENUS)
+    outline_digest = _digest(*_sort_distinct(lines), *(outline or (visible, images)))
     target = unquote(url.split("/", 3)[3]).lower()
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
     # Without rows the stored page is the result, so only identical sources are merged.
@@ -87,7 +94,8 @@ def fingerprint(
         rows=_digest(rows) if rows else "",
         fingerprint=Fingerprint(
             template=template,
-            outline=_digest(*_sort_distinct(lines), *(outline or (visible, images))),
+            outline=outline_digest,
+            content=_digest(outline_digest, _join_own_text(own_texts, is_list=len(lines) > 1)),
             canonical=canonical,
             shares_canonical=canonical is not None and _is_specific(canonical, url, item_name),
             rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
@@ -107,6 +115,11 @@ def _read_outline(page: HtmlPage, rows: str) -> tuple[list[str], str]:
     if all(node.tag == "title" for node in nodes):
         return [], ""
     return sorted(node.text() for node in nodes), ""
+
+
+def _join_own_text(texts: list[str], *, is_list: bool) -> str:
+    """Join texts, ignoring the separators between links and the order of a list."""
+    return _remove_render_time(" ".join(filter(_ALPHANUMERIC.search, sorted(texts) if is_list else texts)))
 
 
 def _sort_distinct(rows: list[str]) -> list[str]:

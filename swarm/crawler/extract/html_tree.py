@@ -88,13 +88,19 @@ class HtmlPage:
         """Return a row for one of the results of ``elements``."""
         return HtmlRow(self._tree(_BASE), element, None)
 
-    def take_text(self) -> str:
-        """Return the text outside scripts and styles. This alters the tree, so a later query parses the page again."""
+    def take_text(self, without: str = "head") -> tuple[str, list[str]]:
+        """Return the text outside scripts and styles, and the parts of it that are also outside ``without``.
+
+        This alters the tree, so a later query parses the page again.
+        """
         document = self._document
         del self._document
         self._trees.clear()
         document.strip_tags(["script", "style"])
-        return document.root.text(separator=" ", strip=True, skip_empty=True) if document.root else ""
+        text = document.root.text(separator=" ", strip=True, skip_empty=True) if document.root else ""
+        for element in document.css(without):
+            element.decompose(recursive=False)
+        return text, document.body.text(separator="\0", strip=True).split("\0") if document.body else []
 
     @cached_property
     def _document(self) -> LexborHTMLParser:

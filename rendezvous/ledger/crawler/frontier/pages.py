@@ -88,14 +88,14 @@ class Page:
         """Compute the digests that identify the page."""
         report, digests = self.report, self.origin.digests
         names = [digests[name] for name in report.names]
-        if not names or not (outline := report.fingerprint.outline):
+        if not names or not (content := _get_content(report)):
             return Identity(lookups=names, names=names, aliases=[])
         url = report.names[0]
         targets = _list_targets(report, self.final_url)
-        own_page = digests[f"page {outline} {url}"]
+        own_page = digests[f"page {content} {url}"]
         return Identity(
             lookups=[*names, *(digests[name] for name in name_equivalents(report, self.final_url))],
-            names=[*names, own_page, *(digests[f"copy {outline} {target}"] for target in targets)],
+            names=[*names, own_page, *(digests[f"copy {content} {target}"] for target in targets)],
             aliases=[own_page],
         )
 
@@ -117,17 +117,22 @@ def read_final_url(report: Follow, requested: str) -> str:
 def name_equivalents(report: Follow, final_url: str) -> list[str]:
     """Return the names under which a crawl has the same page at another URL.
 
-    A page is merged with the one at its canonical or stripped URL if their outlines match. The same holds for two
+    A page is merged with the one at its canonical or stripped URL if their contents match. The same holds for two
     pages that name one canonical URL, if the worker found that specific enough.
     """
-    outline, declared = report.fingerprint.outline, report.fingerprint.canonical
-    if not (report.names and outline):
+    content = _get_content(report)
+    declared = report.fingerprint.canonical
+    if not (report.names and content):
         return []
     url = report.names[0]
-    names = [f"copy {outline} {url}", *(f"page {outline} {target}" for target in _list_targets(report, final_url))]
+    names = [f"copy {content} {url}", *(f"page {content} {target}" for target in _list_targets(report, final_url))]
     if report.fingerprint.shares_canonical and declared and declared != url:
-        names.append(f"copy {outline} {declared}")
+        names.append(f"copy {content} {declared}")
     return names
+
+
+def _get_content(report: Follow) -> str:
+    return report.fingerprint.content or report.fingerprint.outline
 
 
 def _list_targets(report: Follow, final_url: str) -> set[str]:
