@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 import pytest
 
 from swarm.crawler.outputs.saving import default_rows, save
-from tests.conformance.kind_sites import MISSING, WORDS
+from tests.conformance.kind_sites import MISSING, WORDS, urlset
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
 from tests.preloaded import run as run_command
 
@@ -65,9 +65,57 @@ def test_another_url_for_a_page_never_changes_the_rows(site, crawl, seed):
     assert sorted(crawl().rows) == sorted(NAMES)
 
 
+@pytest.mark.parametrize("date", ["{} May 2024", "<a href=/>{} May 2024</a>"])
+def test_pages_with_one_canonical_and_their_own_text_keep_their_equal_rows(site, crawl, date):
+    for day in range(15):
+        text = f"<h1>Hill Farm</h1><p>Readings of {date.format(day + 1)}</p><p>Rain: <b>{day % 3}</b> mm.</p>"
+        site.pages[f"/station/7?day={day}" if day else "/station/7"] = html(canonical("/station/7") + text)
+    site.page("/", *site.pages)
+
+    run = crawl(selector="b::text")
+
+    assert sorted(run.rows) == sorted("012" * 5)
+    assert not run.report.findings
+
+
+def test_pages_that_differ_in_their_breadcrumbs_are_merged(site, crawl):
+    trails = ("<a href=/>Home</a> / <a href=/>Sale</a> /", "<a href=/>Home</a> /", "<ul class=breadcrumb><li>New</ul>")
+    for number, trail in enumerate(trails):
+        site.pages[f"/p/1?from={number}"] = html(f"{canonical('/p/1')}<div>{trail}</div><h1>Kettle</h1><p>Steel")
+    site.page("/", *site.pages)
+
+    assert crawl().rows == ["Kettle"]
+
+
+def test_a_scripts_pager_is_reported_on_a_page_that_only_links_to_the_items(site, crawl):
+    pager = '<div class=pager><a href="#" onclick="load(2)" aria-label=Next>&gt;</a></div><p>Items 1 to 6 of 10 total'
+    items = site.items("/p/{}", 20)
+    site.pages["/teas"] = html(pager, *items[:6])
+    site.pages["/pots"] = html(pager, *items[10:16])
+    site.page("/", "/teas", "/pots")
+
+    run = crawl()
+
+    assert (len(run.rows), [gap.code for gap in run.report.gaps]) == (12, ["unpressed_button"])
+    assert """--click 'a[aria-label="Next"]'""" in run.report.gaps[0].describe()
+
+    site.xml("/sitemap.xml", urlset(items))
+    for run in (crawl(), crawl("/teas")):
+        assert (len(run.rows), run.report.findings) == (20, ())
+
+
+def test_a_button_on_an_item_is_not_a_pager(site, crawl):
+    paths = [f"/{name.replace(' ', '-')}" for name in NAMES]
+    for path in paths:
+        site.pages[path] = html(f"<h1>{path}</h1><button onclick=more()>Load more reviews</button>", *paths)
+    site.page("/", paths[0])
+
+    assert not crawl().report.findings
+
+
 def test_variants_with_other_values_keep_their_rows(site, crawl):
     for size, price in (("s", 9), ("m", 9), ("l", 12)):
-        site.pages[f"/p/1?size={size}"] = html(f"{canonical('/p/1')}<h1>Kettle</h1>{size}<b>{price}</b>")
+        site.pages[f"/p/1?size={size}"] = html(f"{canonical('/p/1')}<h1>Kettle</h1><b>{price}</b>")
     site.page("/", *site.pages)
 
     assert sorted(crawl(selector="b::text").rows) == ["12", "9"]

@@ -53,6 +53,8 @@ class ScriptSigns(msgspec.Struct, frozen=True, kw_only=True):
         is_unfinished: The page has content, but also a placeholder, or a script that appears to add more.
         layout: A digest of its scripts and empty containers. Pages with the same layout probably behave alike.
         is_blank: The shell has no content, or has a placeholder or an application's mount point in its place.
+        has_empty_list: A list or a table outside its menus has no entries.
+        targets: The IDs and classes of its empty containers, and of what its inline scripts select or create.
     """
 
     has_scripts: bool = False
@@ -60,6 +62,8 @@ class ScriptSigns(msgspec.Struct, frozen=True, kw_only=True):
     is_unfinished: bool = False
     layout: str = ""
     is_blank: bool = False
+    has_empty_list: bool = False
+    targets: frozenset[str] = frozenset()
 
 
 def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:

@@ -71,7 +71,8 @@ def _ends_list(node: LexborNode) -> bool:
 def links_to_pages(page: HtmlPage) -> bool:
     """Return whether a page has ordinary links to other pages of a list."""
     links = page.elements("a[href]:not([href^='#'], [href^='javascript:'], [href=''])")
-    is_numbered = any(link.text().strip() == "2" or counts_up("", link.attributes["href"] or "") for link in links)
+    urls = ((link.attributes["href"] or "").replace("/p/", "/") for link in links)  # /p/2 is as often a product
+    is_numbered = any(link.text().strip() == "2" for link in links) or any(counts_up("", url) for url in urls)
     return is_numbered or bool(page.elements("[rel~=next i][href]:not([href^='#'])"))
 
 

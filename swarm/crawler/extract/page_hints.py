@@ -13,7 +13,7 @@ __all__: list[str] = []
 
 
 class PageHints(ScriptSigns, frozen=True, kw_only=True):
-    """The signs of a page's scripts, and of further rows. The last three are set only if no link leads to those."""
+    """The signs of a page's scripts, and of further rows. The last four are set only if no link leads to those."""
 
     #: The selector of a button that may load more rows.
     button: str | None = None
@@ -21,6 +21,8 @@ class PageHints(ScriptSigns, frozen=True, kw_only=True):
     ranges: Sequence[PrintedRange] = ()
     #: The number beside a pager.
     pager_count: int | None = None
+    #: The selector of a button that certainly loads more rows.
+    pager_button: str | None = None
 
 
 def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
@@ -33,7 +35,7 @@ def list_hints(pages: Sequence[tuple[object, object]]) -> list[PageHints]:
         hints = PageHints(**asdict(find_signs(page)), button=find_button(page))
         if links_to_pages(page):
             return hints
-        ranges = find_page_ranges(page)
-        return replace(hints, loads_on_scroll=loads_on_scroll(page), ranges=ranges, pager_count=find_pager_count(page))
+        hints = replace(hints, ranges=find_page_ranges(page), pager_button=find_button(page, must_be_sure=True))
+        return replace(hints, loads_on_scroll=loads_on_scroll(page), pager_count=find_pager_count(page))
 
     return [read_hints(page) if isinstance(page, HtmlPage) else PageHints() for page, _ in pages]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.crawler.extract.hints import MIN_TEXT_CHARS, ScriptSigns, is_placeholder
@@ -26,6 +27,7 @@ _CREATES_LINKS: Final = re.compile(r"<a\s|createElement\(.a.\)")
 _LOADS_DATA: Final = re.compile(r"\b(?:fetch\(|XMLHttpRequest|\$\.(?:ajax|get|post)|axios\b)")
 _EDITS_PAGE: Final = re.compile(r"\b(?:inner(?:HTML|Text)|textContent|insertAdjacent|append)|\.(?:html|text)\([^)]")
 _WORD: Final = re.compile(r"[\w-]+")
+_TARGET: Final = re.compile(r"""(?:['"][.#]|\bclass(?:Name)? ?= ?\\?['"]?)([\w-]+)""")
 _DIGITS: Final = re.compile(r"\d+")
 _INVISIBLE: Final = "script, style, noscript, template, dialog:not([open]), [hidden], [aria-hidden=true]"
 #: Elements whose text may look like a placeholder without being one.
@@ -79,7 +81,7 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
     is_thin = len(_read_text(content, "a")) < MIN_TEXT_CHARS
     is_index = len(content.css("a[href]")) >= _MIN_INDEX_LINKS
     slots = [*_find_slots(content)] if is_thin else []
-    lacks_content = is_thin and (has_placeholder or bool(content_gaps) or any(map(_is_whole_section, slots)))
+    lacks_content = is_thin and _has_room(content_gaps, slots, has_placeholder=has_placeholder)
 
     words = set(_WORD.findall(code))
     layout = (sorted(sources), sorted({_DIGITS.sub("", repr(gap)) for gap in gaps}), adds_content, has_placeholder)
@@ -87,7 +89,7 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
         has_scripts=True,
         is_shell=is_blank or has_mount_point or (lacks_content and not is_index),
         is_unfinished=(
-            lacks_content
+            (is_thin and bool(content_gaps))
             or bool(slots)
             or has_placeholder
             or adds_content
@@ -95,7 +97,14 @@ def find_signs(page: HtmlPage) -> ScriptSigns:
         ),
         is_blank=any((is_blank, has_mount_point, has_placeholder)),
         layout=blake2b(repr(layout).encode(), digest_size=8).hexdigest(),
+        has_empty_list=any(gap.is_list for gap in content_gaps),
+        targets=frozenset([*map(attrgetter("name"), gaps), *_TARGET.findall(code)]),
     )
+
+
+def _has_room(gaps: Iterable[_Gap], slots: Iterable[LexborNode], *, has_placeholder: bool) -> bool:
+    """Return whether a page has a place for its content. An inline element holds only one value."""
+    return has_placeholder or any(gap.tag not in _INLINE for gap in gaps) or any(map(_is_whole_section, slots))
 
 
 def compare_pages(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> tuple[bool, bool]:

@@ -238,7 +238,7 @@ class ReportBuilder:
 
     def list_files(self) -> list[Cid]:
         """Return the stored pages and links that ``read_files`` needs, once all results are added."""
-        return [*dict.fromkeys((*self._templates.choose_pages(), *self._list_link_files()))]
+        return [*dict.fromkeys((*self._templates.choose_pages(), *self._list_link_files(), *self.samples.link_files))]
 
     def _list_link_files(self) -> list[Cid]:
         """Return the links of the top-level pages, if the crawl has closed links or skipped routes to judge."""
@@ -249,6 +249,7 @@ class ReportBuilder:
         """Read the contents of ``list_files``."""
         self.navigation.read(contents)
         self._templates.read(contents)
+        self.samples.read_links(contents)
 
     def refresh(self, client: Client) -> None:
         """Wait for the root's review of the job, and read its status. Raise ``ApiError`` if it has been deleted."""

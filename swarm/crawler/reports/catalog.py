@@ -69,6 +69,9 @@ PARTIAL_ROWS: Final = _gap(
 UNFETCHED_PARTS: Final = _gap(
     "not_fetched", "{count} with a detail page or file that was skipped", "`swarm why URL` has each reason", "row"
 )
+UNPRESSED_BUTTON: Final = _gap(
+    "unpressed_button", "a button loads more items on {url}", "to click it, use `--render {mode} --click {selector}`"
+)
 PARTIAL_PAGES: Final = _gap("partial_pages", "{count} may lack content", "the _warning column has each reason")
 REPLACED_PAGES: Final = _gap(
     "replaced_pages",
@@ -133,7 +136,7 @@ DROPPED_COOKIES: Final = _doubt(
 )
 SWITCHED_VERSION: Final = _doubt(
     LossCode.SWITCHED_VERSION.value,
-    "{count} set a cookie that may change the language or currency of later pages",
+    "{count} stored a query value in a cookie, which may change the prices or language of later pages",
     "use `--exclude` for such links, or `--no-cookie-jar`",
 )
 INVALID_SITEMAPS: Final = _note(

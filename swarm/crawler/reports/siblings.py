@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -60,6 +60,7 @@ _RESOLVE_DUPLICATES: Final = """
 _FIND_BARE_PAGES: Final = (
     "CREATE INDEX IF NOT EXISTS by_response ON page (response)",
     "CREATE INDEX IF NOT EXISTS by_time ON page (pattern, time)",
+    "CREATE INDEX IF NOT EXISTS by_url ON page (url)",
     "DELETE FROM template",
     "UPDATE page SET is_bare = NULL, response = body WHERE is_bare",
     """
@@ -221,6 +222,11 @@ class SiblingIndex:
     def has_rows(self, url: str) -> bool:
         """Return whether the page at a URL had rows."""
         return self._database.execute("SELECT 1 FROM page WHERE url = ? AND rows > 0", url) is not None
+
+    def select_items(self, url: str, links: Iterable[str]) -> set[str]:
+        """Return a page's links to pages with rows. If it has a row itself, they must be of a more common kind."""
+        own = self.find(url).pages_with_rows if self.has_rows(url) else 0
+        return {link for link in links if self.has_rows(link) and self.find(link).pages_with_rows > own}
 
     def is_most_of_site(self, urls: int) -> bool:
         """Return whether this many URLs outnumber the pages that were served."""

@@ -73,6 +73,17 @@ def test_a_static_page_with_less_data_than_its_siblings_gets_no_suggestion(page)
     assert summarize(page, *[(ARTICLE, {"title": "Tea", "price": 5})] * 3, spec=spec) == ""
 
 
+@pytest.mark.parametrize("content", [ARTICLE, "<h1>Tea</h1>"], ids=["long", "short"])
+@pytest.mark.parametrize(("selector", "is_advised"), [(".prise::text", False), ("#cart b::text", True)])
+def test_a_script_explains_a_missing_field_only_if_it_fills_that_element(content, selector, is_advised):
+    script = 'fetch("/cart").then(r=>r.text()).then(t=>{document.getElementById("cart").innerHTML=t})'
+    page = (f"{content}<b class=price>$5</b><span id=cart></span><script>{script}</script>", None)
+    spec = {"extract": {"price": selector}}
+
+    assert ("--render auto" in summarize(page, page, spec=spec)) is is_advised
+    assert "--render auto" in summarize((SHELL, None), spec=spec)
+
+
 def test_rendering_is_suggested_for_a_field_that_no_page_has():
     page = (ARTICLE + "<ul class=offers></ul>", {"title": "Tea", "price": None})
 
