@@ -116,13 +116,13 @@ def shop_with_referrers_in_its_links(site: SiteModel) -> None:
 
 @kind
 def shop_with_colour_variants(site: SiteModel) -> None:
-    """Each colour has its own URL, with a canonical link to the product."""
+    """Each colour has its own URL and image, with a canonical link to the product."""
     for number in range(1, 7):
         path = f"/shirt-{number}"
         head = f'<link rel="canonical" href="{path}">'
         site.item(path, *(f"{path}?colour={colour}" for colour in ("red", "blue")), head=head)
         for colour in ("red", "blue"):
-            page = site.pages[path].body.replace(b"costs", f"in {colour}, costs".encode())
+            page = site.pages[path].body.replace(b"<p>", f"<img src=/{colour}.jpg><p>".encode())
             site.pages[f"{path}?colour={colour}"] = Response(page)
     site.page("/", *(f"/shirt-{number}" for number in range(1, 7)))
 
