@@ -257,6 +257,8 @@ MOVED: Final = {
     "swarm.peer.hardened_pubsub": "swarm.peer.patches.pubsub",
     "swarm.peer.pace": "swarm.peer.rate_limit",
     "swarm.peer.search": "swarm.peer.root_search",
+    "swarm.code.exclusions": "swarm.code.selection",
+    "swarm.code.surroundings": "swarm.code.differences",
     "swarm.pool.results": "swarm.pool.routes",
     "swarm.pool.routing": "swarm.pool.sent_code",
     "swarm.pool.session": "swarm.pool.swarms",

@@ -11,6 +11,7 @@ import itertools
 import os
 import re
 import shutil
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -69,6 +70,8 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
 
 
 def _is_module_name(name: str) -> bool:
+    if name.partition(".")[0] in ("distutils", "pip", *sys.stdlib_module_names):  # setuptools reacts to the first two
+        return False
     return name.count(".") < _MAX_MODULE_DEPTH and all(map(str.isidentifier, name.split(".")))
 
 

@@ -32,19 +32,26 @@ class Ignores:
 
     def __init__(self, resources: contextlib.ExitStack) -> None:
         self._resources: Final = resources
-        self._processes: Final[dict[Path, subprocess.Popen[bytes]]] = {}
+        self._processes: Final[dict[tuple[Path, bool], subprocess.Popen[bytes]]] = {}
         self._specs: Final[dict[Path, GitIgnoreSpec]] = {}
 
     def is_ignored(self, path: Path, root: Path) -> bool:
         """Return whether Git ignores a path, or would do so if the project at ``root`` were a repository."""
+        links = (parent for parent in path.parents if root in parent.parents and parent.is_symlink())
+        if any(self.is_ignored(link, root) for link in links):
+            return True
         path = path.parent.resolve() / path.name
         if not SITE_DIRECTORIES.isdisjoint(path.parts):  # a virtual environment ignores everything
             return False
         top = self._find_top(path, root.resolve())
-        try:
-            return self._ask_git(top, path)
-        except OSError:  # Git is not installed, or refuses another user's repository
-            return any(self._match(directory, path) for directory in path.parents if directory.is_relative_to(top))
+        is_repository = (top / ".git").exists()
+        with contextlib.suppress(OSError):
+            return self._ask_git(top, path, is_repository=is_repository)
+        # Git is not installed, or refuses another user's repository. In that case, it still knows the global rules.
+        with contextlib.suppress(OSError):
+            if self._ask_git(top, path, is_repository=False):
+                return True
+        return any(self._match(directory, path) for directory in path.parents if directory.is_relative_to(top))
 
     def matches_ignore_file(self, path: Path) -> bool:
         """Return whether the nearest ignore file that mentions a path excludes it, which was the rule of 0.3.0."""
@@ -67,10 +74,10 @@ class Ignores:
                 top = directory
         return top
 
-    def _ask_git(self, top: Path, path: Path) -> bool:
-        if top not in self._processes:
-            self._processes[top] = self._start_git(top)
-        process = self._processes[top]
+    def _ask_git(self, top: Path, path: Path, *, is_repository: bool) -> bool:
+        if (top, is_repository) not in self._processes:
+            self._processes[top, is_repository] = self._start_git(top, is_repository=is_repository)
+        process = self._processes[top, is_repository]
         assert process.stdin is not None  # noqa: S101 -- it is a pipe
         assert process.stdout is not None  # noqa: S101 -- it is a pipe
         process.stdin.write(b"./" + os.fsencode(path.relative_to(top)) + b"\0")
@@ -83,11 +90,11 @@ class Ignores:
         pattern = response.split(b"\0")[2]
         return bool(pattern) and not pattern.startswith(b"!")
 
-    def _start_git(self, top: Path) -> subprocess.Popen[bytes]:
+    def _start_git(self, top: Path, *, is_repository: bool) -> subprocess.Popen[bytes]:
         variables = {name: value for name, value in os.environ.items() if name not in _REPOSITORY_VARIABLES}
         variables["GIT_FLUSH"] = "1"
         command = ["git"]
-        if not (top / ".git").exists():
+        if not is_repository:
             empty = self._resources.enter_context(tempfile.TemporaryDirectory())
             subprocess.run([*command, "init", "--bare", empty], env=variables, capture_output=True, check=False)
             command += [f"--git-dir={empty}", "--work-tree=."]

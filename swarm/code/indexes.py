@@ -68,14 +68,15 @@ class Indexes:
             raise error(f"uv cannot lock the code's dependencies:\n{done.stderr.strip()}")
         return done.stdout
 
-    def remember(self, key: object, kind: type[T], compute: Callable[[], T]) -> T:
-        """Return an answer of these indexes from the cache, or compute and store it."""
-        variables = {name: value for name, value in os.environ.items() if name.startswith("UV_") and "INDEX" in name}
+    def remember(self, key: object, kind: type[T], compute: Callable[[], T], is_final: Callable[[T], bool] = bool) -> T:
+        """Return an answer of these indexes from the cache, or compute it, and store it if it is final."""
+        variables = {name: value for name, value in os.environ.items() if name.startswith("UV_")}
         file = get_cache_file("locks", [key, self._settings, variables])
         with contextlib.suppress(OSError, msgspec.DecodeError):
             return msgspec.json.decode(file.read_bytes(), type=kind)
         value = compute()
-        write_cache_file(file, value)
+        if is_final(value):
+            write_cache_file(file, value)
         return value
 
 

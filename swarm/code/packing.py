@@ -19,6 +19,7 @@ from swarm.code.selection import Selection
 from swarm.code.usage import OWN_DISTRIBUTION, list_referenced, list_required
 from swarm.content.calls import Location
 from swarm.content.trees import measure_member
+from swarm.formatting.secrets import remove_url_credentials
 from swarm.functions.distributions import Distribution, find_provider, list_installed
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules, resolve_import
@@ -95,7 +96,7 @@ def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> 
         _select_installed(own.values(), selection)
     return Project(
         files=selection.files,
-        contents={path: file.read_bytes() for path, file in selection.files.items()},
+        contents={path: _read_file(file) for path, file in selection.files.items()},
         roots=tuple(_list_roots(own.values())),
         dependencies=dependencies,
         argv=tuple(sys.argv) if _reads_command_line(own.values(), locations) else (),
@@ -139,6 +140,13 @@ def _select_installed(modules: Collection[Module], selection: Selection) -> None
             selection.add_distribution(distribution)
         else:
             selection.add_metadata(distribution)
+
+
+def _read_file(file: Path) -> bytes:
+    data = file.read_bytes()
+    if file.parent.suffix in (".dist-info", ".egg-info"):  # a requirement may be a URL with a token
+        return remove_url_credentials(data)
+    return data
 
 
 def _list_distributions(modules: Iterable[Module]) -> frozenset[Distribution]:

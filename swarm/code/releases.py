@@ -24,7 +24,7 @@ from swarm.code.bundle import Package
 from swarm.code.indexes import Indexes
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
-from swarm.functions.distributions import Distribution
+from swarm.functions.distributions import Distribution, count_overwritten
 
 __all__: list[str] = []
 
@@ -70,7 +70,7 @@ class Release(msgspec.Struct, frozen=True):
 
 
 class _Contents(msgspec.Struct, frozen=True):
-    """A distribution's one-line description, and the CRC-32 of each module, which a wheel's list of files has."""
+    """A distribution's one-line description, and the CRC-32 of each module, or its size if it is compiled."""
 
     summary: str
     modules: dict[str, int]
@@ -88,11 +88,11 @@ def compare_release(release: Release, installed: Distribution, indexes: Indexes)
     }
     wheel = max(release.wheels, key=lambda wheel: (wheel.tags == built_for, bool(wheel.tags & _list_own_tags())))
     try:
-        theirs = indexes.remember(wheel.sha256, _Contents, lambda: _read_wheel(wheel, indexes))
+        theirs = indexes.remember(["contents", wheel.sha256], _Contents, lambda: _read_wheel(wheel, indexes))
     except ConfigurationError:
         return f"The index's {label} was not compared with yours, because it cannot be downloaded."
     ours = _read_installed(installed)
-    if not _is_same_project(ours, theirs, is_repackaged=installed.is_repackaged):
+    if not _is_same_project(ours, theirs, installed):
         location = urlsplit(wheel.url).hostname or Path(urlsplit(wheel.url).path).parent
         raise ConfigurationError(
             f"{location} has another project named {label}, which workers would install instead of yours",
@@ -106,12 +106,15 @@ def compare_release(release: Release, installed: Distribution, indexes: Indexes)
     return None
 
 
-def _is_same_project(ours: _Contents, theirs: _Contents, *, is_repackaged: bool) -> bool:
+def _is_same_project(ours: _Contents, theirs: _Contents, installed: Distribution) -> bool:
     """Another build has most modules in common, unless the project has very few. Then its description decides."""
     equal = len(ours.modules.items() & theirs.modules.items())
     if 2 * equal > min(len(ours.modules), len(theirs.modules)):
         return True
-    return ours.summary == theirs.summary and (equal > 0 or is_repackaged or not (ours.modules or theirs.modules))
+    if ours.summary != theirs.summary:
+        return False
+    is_edited = installed.is_repackaged or count_overwritten(installed, ours.modules) > 0
+    return equal > 0 or is_edited or not (ours.modules or theirs.modules)
 
 
 @functools.cache
@@ -126,14 +129,14 @@ def _describe(metadata: str, checksums: dict[str, int]) -> _Contents:
 
 def _is_compared(path: str) -> bool:
     """Return whether a file is a module outside the tests. Scripts and metadata have a dot in their directory."""
-    return re.fullmatch(r"(?!bin/)(\w+/)*\w+\.py", path) is not None and "tests" not in path.split("/")
+    return re.fullmatch(r"(?!bin/)(\w+/)*\w+\.(py|([\w-]+\.)?so)", path) is not None and "tests" not in path.split("/")
 
 
 def _read_installed(distribution: Distribution) -> _Contents:
     checksums = {}
     for path in filter(_is_compared, distribution.list_files()):
         with contextlib.suppress(OSError), open(f"{distribution.directory.parent}/{path}", "rb") as file:
-            checksums[path] = zlib.crc32(file.read())
+            checksums[path] = zlib.crc32(file.read()) if path.endswith(".py") else file.seek(0, io.SEEK_END)
     return _describe(distribution.read("METADATA") or distribution.read("PKG-INFO"), checksums)
 
 
@@ -157,7 +160,7 @@ def _read_archive(archive: zipfile.ZipFile) -> _Contents:
         if re.fullmatch(r"[^/]+\.dist-info/METADATA", path):
             metadata = archive.read(member).decode(errors="replace")
         elif _is_compared(path):
-            checksums[path] = member.CRC
+            checksums[path] = member.CRC if path.endswith(".py") else member.file_size
     return _describe(metadata, checksums)
 
 

@@ -32,7 +32,13 @@ class Resolver:
     def find_installed(self, names: Collection[str]) -> list[Release]:
         """Return the releases of some installed distributions, apart from those that have no wheel."""
         pins = [f"{name}==={self._versions[name]}" for name in sorted(names) if name in self._versions]
-        releases = self._indexes.remember([pins, OWN_PYTHON], list[Release], lambda: self._find_pins(pins))
+
+        def is_final(releases: list[Release]) -> bool:
+            """Return False if a package needs a wheel, which may be published later."""
+            missing = set(names) - {release.name for release in releases if release.has_wheel}
+            return all(list_installed()[name].is_pure for name in missing)
+
+        releases = self._indexes.remember([pins, OWN_PYTHON], list[Release], lambda: self._find_pins(pins), is_final)
         return [release for release in releases if release.has_wheel]
 
     def resolve(self, requirements: Sequence[str], excluded: Collection[str], *, may_change: bool) -> list[Release]:

@@ -29,7 +29,7 @@ _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as a
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
 _INCLUDE_HINT: Final = "If it has no secrets, name it in include=[...]."
 #: The modules that build tools write, such as setuptools-scm and protoc.
-_GENERATED: Final = re.compile(r"(_\w*)?version_*\.py|\w+_pb2(_grpc)?\.py")
+_GENERATED: Final = re.compile(r"(_+(\w+_)?)?version_*\.py|\w+_pb2(_grpc)?\.py")
 _METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.txt", "top_level.txt")
 
 
@@ -110,6 +110,8 @@ class Selection:
         for path in map(Path, distribution.list_files()):
             if reason := self._check(root / path, root):
                 self._left_out[root / path] = reason
+            elif is_credential_name(path.name) and (distribution.is_from_source or path.suffix != ".py"):
+                self._left_out[root / path] = _CREDENTIALS
             elif (root / path).is_file():
                 self._add(path, root / path)
         self.add_metadata(distribution)
@@ -134,7 +136,7 @@ class Selection:
     def _check_named(self, path: Path, root: Path) -> str | None:
         """Check a file that the program imports or includes by name. If 0.3.0 sent it, it only causes a warning."""
         reason = self._check(path, root)
-        if reason not in (_KEY, _IGNORED) or path.is_dir() or (reason == _KEY and path.suffix != ".py"):
+        if reason not in (_KEY, _IGNORED) or (reason == _KEY and path.suffix != ".py"):
             return reason
         for one in (path, path.resolve()):
             if self._ignores.matches_ignore_file(one) and self._ignores.is_ignored(one, root):
@@ -142,13 +144,19 @@ class Selection:
         self._doubtful[path] = reason
         return None
 
+    def _check_member(self, path: Path, root: Path) -> str | None:
+        reason = self._check(path, root)
+        if reason == _IGNORED and path.parent in self._doubtful:  # it is ignored with a directory that is sent
+            return self._check_named(path, root)
+        return reason
+
     def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
         for path in sorted(directory.iterdir()):
             if path.name == "__pycache__" or (is_source and not _may_be_module(path)):
                 continue
             if not path.is_file() and (path.is_symlink() or not path.is_dir()):
                 self._left_out[path] = "it is not a regular file or directory"
-            elif reason := self._check(path, root):
+            elif reason := self._check_member(path, root):
                 self._left_out[path] = reason
             elif path.is_dir():
                 yield from self._walk(path, root, is_source=is_source)
@@ -168,7 +176,7 @@ class Selection:
             raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
         if root is None:
             return
-        if is_credential_name(source.name):
+        if is_credential_name(source.name) or (source.suffix != ".py" and any(map(is_credential_name, path.parts))):
             self._doubtful.setdefault(source, _CREDENTIALS)
         if not source.resolve().is_relative_to(root.resolve()):
             self._doubtful.setdefault(source, f"it links to {source.resolve()}")

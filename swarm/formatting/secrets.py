@@ -103,15 +103,17 @@ def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
     while pending:
         path = pending.pop()
         target = Path(os.path.realpath(path)) if path.is_symlink() else path
-        is_named = is_credential_name(path.name) or is_credential_name(target.name)
-        if is_named:
+        if any(map(is_credential_name, (path.name, target.name, target.parent.name))):
             yield path, "it may have credentials"
         elif any(map(is_key_file, {path, target})):
             yield path, "it looks like a key"
-        if not path.is_dir() or path.name == ".git" or path.resolve() in visited:
+        if not path.is_dir() or path.name in (".git", "site-packages") or path.resolve() in visited:
             continue
         visited.add(path.resolve())
-        if (path / "pyvenv.cfg").is_file():  # its packages have certificates, and keys for their tests
+        if (path / "pyvenv.cfg").is_file():  # its packages are skipped, because they have keys for their tests
             yield path, "it is a virtual environment"
-        else:
-            pending += sorted(path.iterdir(), reverse=True)
+        pending += sorted(path.iterdir(), reverse=True)
+
+
+def remove_url_credentials(data: bytes) -> bytes:
+    return re.sub(rb"(?<=://)[^/\s]+@", b"", data)

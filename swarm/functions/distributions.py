@@ -101,7 +101,7 @@ def find_provider(root: Path, file: Path) -> Distribution | None:
     if len(candidates) <= 1:
         return next(iter(candidates), None)
     shared = set.intersection(*(set(candidate.list_files()) for candidate in candidates))
-    return min(candidates, key=lambda candidate: _count_overwritten(candidate, shared))
+    return min(candidates, key=lambda candidate: count_overwritten(candidate, shared))
 
 
 def _may_provide(distribution: Distribution, top: str) -> bool:
@@ -115,11 +115,12 @@ def _read_record(distribution: Distribution) -> str:
     return distribution.read("RECORD")
 
 
-def _count_overwritten(distribution: Distribution, paths: Collection[str]) -> int:
+def count_overwritten(distribution: Distribution, paths: Collection[str]) -> int:
+    """Return the number of some files that no longer have the hashes with which they were installed."""
     count = 0
     for path, recorded in distribution.list_files().items():
         file = distribution.directory.parent / path
-        if path in paths and file.is_file():
+        if recorded and path in paths and file.is_file():
             digest = base64.urlsafe_b64encode(hashlib.sha256(file.read_bytes()).digest()).decode().rstrip("=")
             count += recorded != f"sha256={digest}"
     return count

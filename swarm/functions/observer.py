@@ -8,7 +8,6 @@ from __future__ import annotations
 import collections
 import contextlib
 import glob
-import itertools
 import os
 import re
 import shutil
@@ -17,7 +16,7 @@ import sys
 import tempfile
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, Final
 
 from swarm.content.environment import (
@@ -60,6 +59,8 @@ class Observer:
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
+        #: The instruction that last went through all variables. If it copies them, it has not asked for any.
+        self._iteration: tuple[CodeType, int] | None = None
         #: The paths in the scratch space that need no further report.
         self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
         self._list_directory: Final = os.listdir
@@ -206,18 +207,17 @@ class Observer:
             shutil.which(args[0] if isinstance(args, list | tuple) else args)
 
     def _note_variable(self, _variables: object, key: str) -> None:
-        if (Kind.VARIABLE, key) in self._seen or not self._is_own(find_caller()):
-            return
-        if all(frame.f_code.co_name not in ("copy", "__iter__") for frame in itertools.islice(iter_frames(), 4)):
+        frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
+        if frame is not None and self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration:
             self._add(Kind.VARIABLE, os.fsdecode(key))
 
     def _note_all_variables(self, _variables: object) -> None:
-        """Note the names and prefixes that some code may be selecting from all variables."""
+        """Note the names and prefixes that some code may select from all variables. A copy cannot be observed."""
         frame = find_caller()
         if frame is not None and self._is_own(frame):
-            for constant in frame.f_code.co_consts:
-                if isinstance(constant, str) and re.fullmatch(r"[A-Z][A-Z0-9_]{2,}", constant):
-                    self._add(Kind.VARIABLE, f"{constant}*" if constant.endswith("_") else constant)
+            self._iteration = (frame.f_code, frame.f_lasti)
+            for name in _list_capitalized(frame.f_code):
+                self._add(Kind.VARIABLE, name)
 
     def _find_written(self) -> Iterator[str]:
         """Yield a few of the files that were left outside ``TMPDIR``. Libraries keep their caches in hidden ones."""
@@ -231,9 +231,17 @@ class Observer:
                 for top in sorted(tops - self._known)[:_MAX_PER_DIRECTORY]:
                     if path := next((file for file in _walk(top) if file not in self._known), None):
                         self._counts[directory] += 1
-                        self._known.add(top)
+                        self._known.add(path)
                         paths.append(path)
         yield from (path for path in sorted(paths) if not self._shorten(path).startswith(TEMPORARY))
+
+
+def _list_capitalized(code: CodeType) -> Iterator[str]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _list_capitalized(constant)
+        elif isinstance(constant, str) and re.fullmatch(r"[A-Z][A-Z0-9_]{2,}", constant):
+            yield f"{constant}*" if "startswith" in code.co_names or constant.endswith("_") else constant
 
 
 def _walk(top: str) -> Iterator[str]:

@@ -118,7 +118,8 @@ def find_caller() -> FrameType | None:
         package = get_package(frame)
         if package not in _INTERMEDIARIES:
             return frame
-        if frame.f_code.co_name in _PROBES or (package == "glob" and frame.f_code.co_name != "glob"):
+        is_probe = frame.f_code.co_name in _PROBES and not frame.f_locals.get("strict")
+        if is_probe or (package == "glob" and frame.f_code.co_name != "glob"):
             return None
     return None
 

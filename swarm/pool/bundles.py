@@ -7,6 +7,7 @@ import re
 import sys
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
@@ -33,6 +34,9 @@ __all__: list[str] = []
 
 _MAX_LISTED_FILES: Final = 5
 _MAX_REMEMBERED: Final = 10_000
+#: The limits on what workers' reports can cost: versions of the bundle, and processor time for comparisons.
+_MAX_VERSIONS: Final = 10
+_MAX_COMPARING_S: Final = 10.0
 
 
 class Bundle:
@@ -59,6 +63,7 @@ class Bundle:
         self._file: Final = get_cache_file("packages", [sys.prefix, str(project.file), function])
         self._optional: Final = self._recall()
         self._may_add = True
+        self._comparing_s = 0.0
         #: The names of the packages in each version.
         self._packages: Final[dict[ContentRef, frozenset[str]]] = {}
         #: The distributions that have what each compared observation names.
@@ -97,7 +102,7 @@ class Bundle:
         optional = self._packages[used] - self._project.dependencies.names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
-        if self._may_add:
+        if self._packages[self.ref] - self._project.dependencies.names:
             self.ref = self._send(self._project)
             self._may_add = False
             write_cache_file(self._file, [])
@@ -112,15 +117,20 @@ class Bundle:
         differences: list[Difference] = []
         for kind, name in report.observations:
             if (kind, name) not in self._providers:
+                if self._comparing_s > _MAX_COMPARING_S:
+                    self._notices.add_partial(self._function)
+                    continue
+                started_at = time.thread_time()
                 self._providers[kind, name] = find_packages(kind, name)
                 differences += find_differences(kind, name, self._project)
+                self._comparing_s += time.thread_time() - started_at
             for provider in self._providers[kind, name]:
                 if provider.name not in self._packages[used]:
                     yield provider, name
         self._notices.add_differences(self._function, differences)
 
     def _add(self, distributions: Collection[Distribution]) -> None:
-        if not self._may_add or self._optional.issuperset(distributions):
+        if not self._may_add or len(self._packages) >= _MAX_VERSIONS or self._optional.issuperset(distributions):
             return
         self._optional.update(distributions)
         if project := self._add_optional():

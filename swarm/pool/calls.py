@@ -61,6 +61,7 @@ class PendingCall:
         draft: What to send, or None once it has been sent.
         task_id: None until the root has accepted the task.
         replaced: Its earlier tasks, if it has been repeated.
+        withdrawn: A task that the pool has cancelled, in order to repeat it.
     """
 
     number: int
@@ -70,6 +71,7 @@ class PendingCall:
     future: CallFuture[Any]
     task_id: TaskId | None = None
     replaced: tuple[TaskId, ...] = ()
+    withdrawn: TaskId | None = None
 
 
 def unwrap_call(

@@ -23,6 +23,7 @@ from swarm.client import Result
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
+from swarm.model import Status
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
@@ -418,11 +419,13 @@ class Dispatcher:
         call = self._pending.get(result.meta.get(NUMBER_KEY, -1))
         if call is None or result.task in call.replaced:
             return
-        if call.route.review(result):
+        is_withdrawn = result.task == call.withdrawn and result.status is Status.CANCELLED
+        if is_withdrawn or call.route.review(result):
             with self._changed:
-                call.replaced += (result.task,)
-                self._unsent.append(call)
-                self._changed.notify_all()
+                if result.task not in call.replaced:  # the watcher delivers results too
+                    call.replaced += (result.task,)
+                    self._unsent.append(call)
+                    self._changed.notify_all()
             return
         if result.reason in call.route.fatal_reasons:
             raise call.route.read_failure(result)
@@ -434,6 +437,8 @@ class Dispatcher:
     def _watch(self, session: Session) -> None:
         while True:
             self._threads.stopped.sleep(CHECK_INTERVAL_S)
+            if session.router is not None:
+                session.router.withdraw_stranded(self._list_pending())
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)

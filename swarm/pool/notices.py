@@ -52,7 +52,7 @@ class Notices:
     def check_report(self, function: str, report: EnvironmentReport, dependencies: Dependencies) -> None:
         """Warn if a worker has another version of Python, or has left out observations."""
         if report.is_partial:
-            self.add(f"{function}() looked for too many things that its worker lacks.\nOnly the first were checked.")
+            self.add_partial(function)
         if report.python == OWN_PYTHON:
             return
         lines = [f"Results may differ: a worker uses Python {report.python}, but this program has {OWN_PYTHON}."]
@@ -62,6 +62,9 @@ class Notices:
         if varying := [name for name, count in counts.items() if count > 1]:
             lines.append(f"It may also have other versions of {list_names(varying)}.")
         self.add("\n".join([*lines, f"Its owner can run 'uv python install {OWN_PYTHON}', and restart it."]))
+
+    def add_partial(self, function: str) -> None:
+        self.add(f"{function}() looked for too many things that its worker lacks.\nOnly the first were checked.")
 
     def add_packages(self, function: str, names: Iterable[str], added: Container[str]) -> None:
         """Name the packages that a call ran without. ``added`` are those that later calls get."""

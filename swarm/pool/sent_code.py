@@ -24,7 +24,7 @@ from swarm.functions.source import list_guarded_globals
 from swarm.functions.stamps import Stamps, list_stamps
 from swarm.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
-from swarm.model import JobId, TaskId
+from swarm.model import JobId, Status, TaskId
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.notices import Notices
 from swarm.pool.routes import InstalledRoute, Route, format_worker_command
@@ -125,6 +125,18 @@ class Router:
         if draft.initializer is not None:
             draft.initializer = attrs.evolve(draft.initializer, route=routes[1])
         return True
+
+    def withdraw_stranded(self, calls: Sequence[PendingCall]) -> None:
+        """Have calls repeated on any worker, if none has the version of Python that was chosen for them any more."""
+        for labels in {call.route.labels for call in calls} - {()}:
+            if self._count(CODE_KIND, labels=labels) or not self._count(CODE_KIND):
+                continue
+            waiting = {task.id for task in self._client.tasks(job=self._job, status=Status.PENDING)}
+            stranded = [call for call in calls if call.route.labels == labels and call.task_id in waiting]
+            for call in stranded:
+                call.route = attrs.evolve(call.route, labels=())
+                call.withdrawn = call.task_id
+            self._client.cancel_tasks([str(call.task_id) for call in stranded])
 
     def _postpone(self, key: int, definition: Definition) -> None:
         if key not in self._next_checks:

@@ -65,7 +65,7 @@ class TaskBuilder:
             kind=task.kind,
             spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
             meta=task.meta,
-            requires=task.requires,
+            requires=msgspec.structs.replace(task.requires, labels=(*self._options.labels, *call.route.labels)),
             reward_wei=str(self._options.reward_wei),
             max_attempts=task.max_attempts,
             max_run_s=call.definition.timeout_s,

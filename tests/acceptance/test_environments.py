@@ -1,5 +1,6 @@
 """A sandboxed worker has the program's environment, or the pool says what differs."""
 
+import importlib
 import mimetypes
 import subprocess
 import textwrap
@@ -7,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import swarm
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
 from tests.acceptance.harness import PROJECT, Scene, until
@@ -63,7 +65,7 @@ def f():
     Reader().opener(__file__).close(), pickle.loads(pickle.dumps(os.stat))(".")
     list(importlib.metadata.distributions())
     os.path.exists("nowhere.txt"), os.getenv("UNSET"), os.environ["HOME"], shutil.which("absent"), glob.glob("*.py")
-    subprocess.run(["true"], env=os.environ.copy()), platform.platform(), zoneinfo.ZoneInfo("UTC")
+    subprocess.run(["true"], env=os.environ.copy()), dict(os.environ), platform.platform(), zoneinfo.ZoneInfo("UTC")
     return socket.gethostbyname("localhost"), mimetypes.guess_type("a.docx")[0]
 """
 CACHING_LIBRARY = """
@@ -174,6 +176,26 @@ def test_a_call_runs_on_the_callers_version_of_python(lab, sandbox):
         "Europe/Berlin",
     ]
     worker.process.stop()
+
+
+def test_workers_that_meet_requires_python_come_first_while_there_are_any(lab, tmp_path, monkeypatch):
+    source = f'# /// script\n# requires-python = "=={OWN_PYTHON}.*"\n# ///\ndef f(): return 1'
+    write_files(tmp_path, {"particular.py": source})
+    monkeypatch.syspath_prepend(tmp_path)
+    function = importlib.import_module("particular").f
+    options = ("--accept-code-from", "carol", "--label", "mixed")
+    crowding = [f"--label=filler{number}" for number in range(14)]  # like a worker of 0.3.0, it names no version
+    other = lab.start_worker("unlabelled", *options, *crowding, *(f"--accept-code-from=r{n}" for n in range(8)))
+    matching = lab.start_worker("matching", *options)
+    client = lab.connect("carol")
+    until(lambda: client.kind_support(CODE_KIND, labels=["mixed"]).workers == 2, "both workers")
+    with swarm.Pool(client=client, labels=["mixed"]) as pool:
+        first = pool.submit(function)
+        assert result(first) == 1
+        assert client.task(first.id).requires.labels == ("mixed", f"python:{OWN_PYTHON}")
+        matching.process.stop()
+        assert result(pool.submit(function)) == 1
+    other.process.stop()
 
 
 def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering_that(lab, tmp_path):

@@ -88,6 +88,15 @@ def test_a_package_without_a_wheel_is_sent_as_files_unless_it_is_compiled(projec
     install(project, "native", "1.0", extra_files={"native/core.so": ""})
     with pytest.raises(ConfigurationError, match=r"cannot install native 1\.0, because it is compiled"):
         collect(project, {"job.py": "import native"})
+    index.add("native", "1.0", extra_files={"native/core.so": "another binary"})
+    (warning,) = collect(project, {}).dependencies.warnings
+    assert warning.endswith("yours differs in native/core.so.")
+
+
+def test_an_edited_module_does_not_make_another_project(project, index):
+    install(project, "tinyfast", "1.0")
+    bundle = collect(project, {"job.py": "import tinyfast", "../site-packages/tinyfast/__init__.py": "# edited"})
+    assert bundle.dependencies.warnings[0].endswith("yours differs in tinyfast/__init__.py.")
 
 
 def publish_and_install(project, index, name, **options):

@@ -4,12 +4,14 @@ import json
 import os
 import random
 import sys
+from pathlib import Path
 
 import pytest
 
 from swarm.errors import ConfigurationError
+from swarm.formatting.secrets import find_secret_files
 from tests.package_index import write_files
-from tests.swarm.code.projects import collect, git, list_paths, list_pins
+from tests.swarm.code.projects import collect, git, install, list_paths, list_pins
 
 KEY = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64
 
@@ -192,3 +194,29 @@ def test_an_editable_package_has_its_metadata_and_generated_modules(project):
     files = {"job.py": "import lib", "lib/__init__.py": "from . import _version", "lib/_version.py": ""}
     bundle = collect(project, files | {".gitignore": "_version.py"})
     assert (list_paths(bundle), bundle.warnings) == (sorted([*files, "lib-1.0.dist-info/METADATA"]), ())
+
+
+def test_an_installed_project_keeps_its_credentials(project):
+    files = {"acme-1.0.dist-info/direct_url.json": '{"dir_info": {}}', "acme/words.txt": ""}
+    files |= dict.fromkeys(("acme/secrets.py", "acme/credentials.json"), "planted")
+    install(project, "acme", "1.0", requires=["lib @ git+https://u:planted@git.example/lib"], extra_files=files)
+    bundle = collect(project, {"job.py": "import acme"})
+    assert "acme/words.txt" in list_paths(bundle)
+    assert not any(b"planted" in content for content in bundle.contents.values())
+
+
+def test_links_and_global_rules_count_in_another_users_repository(project, monkeypatch):
+    git(project, "init")
+    monkeypatch.setenv("GIT_TEST_ASSUME_DIFFERENT_OWNER", "1")
+    (project / "private").symlink_to(project.parent / "vault")
+    files = dict.fromkeys(("../vault/__init__.py", "app/__init__.py", "app/_conversion.py", "data/a/b.csv"), "")
+    rules = {".gitignore": "private", "../config/git/ignore": "_conversion.py\ndata/"}
+    bundle = collect(project, {"job.py": "import app, private", **files, **rules}, "data")
+    assert list_paths(bundle) == ["app/__init__.py", "data/a/b.csv", "job.py"]
+    assert "data/a/b.csv: Git ignores it" in bundle.warnings[-1]
+
+
+def test_secrets_are_found_beside_a_virtual_environment_and_by_their_directory(project):
+    names = ("pyvenv.cfg", "lib/site-packages/cacert.pem", ".env", ".env.example", ".kube/config", "model.bin")
+    write_files(project, dict.fromkeys(names, ""))
+    assert [str(path) for path, _ in find_secret_files(Path())] == [".", ".env", ".kube", ".kube/config"]
