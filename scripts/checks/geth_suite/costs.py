@@ -9,7 +9,7 @@ from typing import Final
 from scripts.checks.geth_suite.node import GWEI
 from scripts.checks.geth_suite.paid_swarm import LOCAL, PaidSwarm, crawl_shop
 from swarm.eth.amounts import format_eth
-from swarm.eth.gas import estimate_usage
+from swarm.eth.gas import CHANNEL_BASE_GAS, TOP_UP_GAS, estimate_usage
 
 #: About $0.50 per 1,000 pages.
 REWARD_WEI: Final = 250 * GWEI
@@ -18,6 +18,7 @@ SMALL_PAGES: Final = 150
 LARGE_PAGES: Final = 5_000
 LARGE_RATE_PER_S: Final = 25
 LARGE_WORKERS: Final = 4
+#: This covers one deposit per worker and one payout, but no top-up.
 MAX_CHANNEL_GAS_PER_PAGE: Final = 1_500
 MAX_SLOWDOWN: Final = 1.1
 MAX_CALLS_PER_MINUTE: Final = 300
@@ -40,6 +41,8 @@ def check_small_channel_crawl(swarm: PaidSwarm, *, limit_pages: int) -> None:
     swarm.pay_out()
     gas = swarm.check_accounts(SMALL_PAGES * REWARD_WEI).gas
     _check_collateral(swarm, limit_pages)
+    if limit_pages == SMALL_PAGES:
+        gas -= _check_top_ups(swarm) * (CHANNEL_BASE_GAS + TOP_UP_GAS)
     _compare_gas(swarm, gas, SMALL_PAGES, settle="channel")
     assert gas <= MAX_CHANNEL_GAS_PER_PAGE * SMALL_PAGES, f"more than {MAX_CHANNEL_GAS_PER_PAGE:,} gas per page"
     assert paid_s <= MAX_SLOWDOWN * unpaid_s, "payments slowed the crawl down"
@@ -90,6 +93,28 @@ def _compare_gas(swarm: PaidSwarm, gas: int, pages: int, *, settle: str) -> None
     estimate = estimate_usage(pages, settle=settle, workers=len(swarm.workers), is_crawl=True).gas
     swarm.figures.append(f"{gas / pages:,.0f} gas per page; {estimate / pages:,.0f} estimated")
     assert abs(estimate - gas) <= MAX_ERROR * gas, "the estimate is wrong"
+
+
+def _check_top_ups(swarm: PaidSwarm) -> int:
+    """Check that a crawl that used up its page limit made only necessary top-ups, and return their number.
+
+    The first deposits divide the limit among the workers before their shares are known, and collateral cannot move to
+    another channel. Beyond the limit, the root deposits only what is earned, so each further page may need a top-up.
+    """
+    deposits: dict[str, list[int]] = {}
+    for event in swarm.list_events("ChannelFunded"):
+        deposits.setdefault(event.args["worker"], []).append(event.args["amount"] // REWARD_WEI)
+    swarm.figures.append(f"rewards in each deposit: {list(deposits.values())}; the gas per page omits top-ups")
+    even_share = SMALL_PAGES / len(swarm.workers)
+    undivided = max(0, SMALL_PAGES - sum(amounts[0] for amounts in deposits.values()))
+    count = 0
+    for channel in swarm.list_channels():
+        first, *top_ups = deposits[channel["worker"]]
+        excess = max(0, int(channel["earned_wei"]) // REWARD_WEI - first)
+        assert abs(first - even_share) <= MAX_ERROR * even_share, "a first deposit is far from an even share"
+        assert sum(top_ups) <= max(excess, undivided), "a top-up was not needed"
+        count += len(top_ups)
+    return count
 
 
 def _check_collateral(swarm: PaidSwarm, limit_pages: int) -> None:
