@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from types import MemberDescriptorType
 from typing import Any, Final
 
 import attrs
 
 from swarm.content.call_reports import MAX_DEPTH, Raised
+from swarm.content.calls import MAIN_NAMES
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.errors import UnsupportedValue
 from swarm.executors.tracebacks import list_frames, mask_message, mask_text, read_message
 from swarm.formatting.secrets import is_sensitive_name
+from swarm.functions.definitions import name_module
 from swarm.functions.messages import Privacy
 
 __all__: list[str] = []
@@ -34,6 +37,35 @@ def list_slots(kind: type) -> dict[str, MemberDescriptorType]:
         names = members if "__slots__" in members else _BUILT_IN_SLOTS.get(base, ())
         slots |= {name: members[name] for name in names if isinstance(members[name], MemberDescriptorType)}
     return slots
+
+
+def find_class(module: object, qualified_name: str) -> type | None:
+    """Look up a class that a worker names."""
+    found = module
+    for name in qualified_name.split("."):
+        found = getattr(found, "__dict__", {}).get(name)  # getattr could run a lazy import
+    return found if isinstance(found, type) else None
+
+
+def list_imported_classes(raised: Raised) -> Iterator[type[BaseException]]:
+    """Yield those of an exception's classes that this process has imported, most specific first."""
+    main = sys.modules["__main__"]
+    main_names = (*MAIN_NAMES, name_module(vars(main)))
+    for module, qualified_name in raised.classes:
+        found = find_class(main if module in main_names else sys.modules.get(module), qualified_name)
+        if found is not None and issubclass(found, BaseException):
+            yield found
+
+
+def create_exception(kind: type, args: tuple[Any, ...], base: type | None = None) -> Any:
+    """Create an exception with only the built-in constructor that ``base``, or else its class, inherits."""
+    built_in: Any = next(parent for parent in (base or kind).__mro__ if parent.__module__ == "builtins")
+    error = built_in.__new__(kind, *args)
+    try:
+        built_in.__init__(error, *args)  # sets attributes such as errno
+    except TypeError:
+        object.__setattr__(error, "args", args)  # the class may be frozen
+    return error
 
 
 def make_encodable(text: str) -> str:
@@ -64,7 +96,7 @@ class Describer:
         members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
         # Other texts, such as a parser's whole document, are as private as the function's output.
         public = None if self.privacy is None or self.privacy.sends_output else message
-        arguments = () if members else _list_arguments(error)
+        arguments = () if members else list_arguments(error)
         args = self._select(dict(enumerate(arguments)), public)
         state = _list_attributes(error)
         attributes = self._select(state, public)
@@ -98,7 +130,7 @@ class Describer:
             return b""
 
 
-def _list_arguments(error: BaseException) -> tuple[Any, ...]:
+def list_arguments(error: BaseException) -> tuple[Any, ...]:
     if isinstance(error, OSError):  # its args omit the file names
         arguments: tuple[Any, ...] = OSError.__reduce__(error)[1]  # type: ignore[assignment]
         return arguments

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-import sys
 from collections.abc import Iterator
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
@@ -19,13 +18,11 @@ import attrs
 from swarm._compat.stored_text import split_exception
 from swarm.client import Result
 from swarm.content.call_reports import Raised, Report
-from swarm.content.calls import MAIN_NAMES
 from swarm.content.serialization.codec import Codec
 from swarm.errors import MalformedInput, TaskError
 from swarm.executors.tracebacks import mask_message
 from swarm.formatting.terminal import escape_line
-from swarm.functions.definitions import name_module
-from swarm.functions.exceptions import list_slots
+from swarm.functions.exceptions import create_exception, list_imported_classes, list_slots
 from swarm.model import Reason
 
 __all__: list[str] = []
@@ -149,14 +146,8 @@ def _list_state(error: TaskError) -> dict[str, Any]:
 
 
 def _list_known_classes(raised: Raised) -> Iterator[type[Exception]]:
-    """Yield those of an exception's classes that this process has imported, most specific first."""
-    main = sys.modules["__main__"]
-    main_names = (*MAIN_NAMES, name_module(vars(main)))
-    for module, qualified_name in raised.classes:
-        found: object = main if module in main_names else sys.modules.get(module)
-        for name in qualified_name.split("."):
-            found = getattr(found, "__dict__", {}).get(name)  # getattr could run a lazy import
-        if isinstance(found, type) and issubclass(found, Exception) and not issubclass(found, _SIGNALS):
+    for found in list_imported_classes(raised):
+        if issubclass(found, Exception) and not issubclass(found, _SIGNALS):
             yield found
 
 
@@ -186,12 +177,7 @@ def _assemble(
 ) -> Any:
     """Create an instance of a class that is derived from ``original``."""
     derived = _derive(original, "" if is_task else name, is_failure)  # type: ignore[arg-type]  # a class is hashable
-    built_in: Any = next(base for base in original.__mro__ if base.__module__ == "builtins")
-    error = built_in.__new__(derived, *args)
-    try:
-        built_in.__init__(error, *args)  # sets attributes such as errno
-    except TypeError:
-        object.__setattr__(error, "args", args)  # the class may be frozen
+    error = create_exception(derived, args, original)
     vars(error).update({key: value for key, value in state.items() if not callable(getattr(derived, key, None))})
     for key, slot in list_slots(original).items():
         if key in state:

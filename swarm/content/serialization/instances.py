@@ -40,6 +40,11 @@ def get_attributes(value: Any) -> dict[str, Any]:
     for base in kind.__mro__[:-1]:
         if inspect.isbuiltin(vars(base).get("__new__")):
             raise Rejection(f"is a dataclass that extends {name_type(base)}", "send its fields in a plain dataclass")
+    return read_attributes(value)
+
+
+def read_attributes(value: object) -> dict[str, Any]:
+    """Return the contents of an instance's slots and ``__dict__``."""
     state: Any = object.__getstate__(value)
     attributes: dict[str, Any] = {}
     for part in state if isinstance(state, tuple) else [state]:
@@ -60,16 +65,21 @@ def build_instance(kind: Any, state: Any) -> object:
         instance = tuple.__new__(kind, [state.pop(name) for name in kind._fields])
     else:
         instance = object.__new__(kind)
+    set_attributes(instance, state)
+    return instance
+
+
+def set_attributes(instance: object, state: dict[str, Any]) -> None:
+    """Fill an instance's slots and ``__dict__``, without running any code of its class."""
     for name, value in state.items():
-        slot = _find_class_attribute(kind, name)
+        slot = find_class_attribute(type(instance), name)
         if isinstance(slot, MemberDescriptorType):
             slot.__set__(instance, value)
         else:
             vars(instance)[name] = value
-    return instance
 
 
-def _find_class_attribute(kind: type, name: str) -> object:
+def find_class_attribute(kind: type, name: str) -> object:
     """Look up a name that the sender chose. Unlike ``getattr``, this runs no descriptor."""
     for base in kind.__mro__:
         if name in vars(base):

@@ -1,0 +1,132 @@
+import datetime as dt
+import subprocess
+import sys
+from collections import Counter, defaultdict
+
+import numpy as np
+import pandas as pd
+import pytest
+from scipy import integrate, optimize, sparse, stats
+from sklearn.decomposition import PCA
+from sklearn.impute import SimpleImputer
+from sklearn.linear_model import LogisticRegression, Ridge
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import OneHotEncoder, StandardScaler
+from sklearn.svm import SVC
+
+from swarm.dropin.results import pack_result
+from swarm.errors import MalformedInput, UnsupportedValue
+from tests.patience import TEST_TIMEOUT_S
+from tests.swarm.dropin import result_samples
+from tests.swarm.dropin.result_samples import OBJECTS, Finalized, Node, Restored, pack, unpack
+from tests.tied import tied
+
+X = np.random.default_rng(0).random((20, 3))
+Y = np.arange(20) % 2
+
+
+@pytest.mark.parametrize("may_pickle", [False, True])
+def test_plain_values_pass_through(may_pickle):
+    for value in [None, [(1, 2)] * 3, {"a": {1}, "b": X}, Counter("aa"), [dt.date.min] * 2, pd.DataFrame(X), X[0, 0]]:
+        assert pack_result(value, (), may_pickle=may_pickle, dumps=None) is value
+
+
+@pytest.mark.parametrize("value", OBJECTS, ids=lambda value: type(value).__name__)
+def test_objects_arrive_unchanged(value):
+    copy = unpack(pack(value))
+    assert (type(copy), repr(copy), str(copy)) == (type(value), repr(value), str(value))
+
+
+def test_shared_references_cycles_and_memory_order_are_kept():
+    first, second = unpack(pack([[0]] * 2))
+    assert first is second
+    cycle = (Node(),)
+    cycle[0].owner = cycle
+    copy = unpack(pack(cycle))
+    assert copy[0].owner is copy
+    assert unpack(pack([X.T]))[0].flags.f_contiguous
+
+
+def test_long_chain_of_objects_arrives():
+    head = None
+    for index in range(2000):
+        head = Node(index=index, next=head)
+    assert unpack(pack(head)).next.index == 1998
+
+
+def test_scipy_results_arrive_unchanged():
+    test = stats.ttest_ind(X[:, 0], X[:, 1])
+    solution = integrate.solve_ivp(lambda _, y: -y, (0, 1), [1.0], dense_output=True)
+    minimum = optimize.minimize(optimize.rosen, [0, 0], method="L-BFGS-B")
+    for value in (test, minimum, stats.linregress(X[:, 0], Y), stats.pearsonr(X[:, 0], Y), stats.describe(X)):
+        assert repr(unpack(pack(value))) == repr(value)
+    assert unpack(pack(test)).confidence_interval() == test.confidence_interval()
+    assert unpack(pack(solution)).sol(0.5) == solution.sol(0.5)
+
+
+def test_fitted_estimators_predict_the_same():
+    for steps in [(OneHotEncoder(), Ridge()), (SimpleImputer(), StandardScaler(), PCA(2), LogisticRegression())]:
+        model = make_pipeline(*steps).fit(X, Y)
+        assert (unpack(pack(model)).predict(X) == model.predict(X)).all()
+
+
+@pytest.mark.parametrize(
+    ("value", "problem"),
+    [
+        (Finalized(), "Finalized .it has __del__"),
+        (Restored(), "Restored .it has __setstate__"),
+        (pack, "type function"),
+        (Node, "type type"),
+        (SVC(), "SVC"),
+        (make_pipeline(Ridge(), memory="cache"), "cache directory"),
+        (defaultdict(Node, a=1), "defaultdict"),
+        (pd.Series([Node()]), "Node"),
+        (np.ma.array([1]), "MaskedArray"),
+    ],
+)
+def test_unsupported_result_is_named(value, problem):
+    with pytest.raises(UnsupportedValue, match=rf"result\[1\]\['a'\]\.part.*{problem}.*--trust-results"):
+        pack([0, {"a": Node(part=value)}])
+    assert type(unpack(pack(value, may_pickle=True), may_pickle=True)) is type(value)
+
+
+def test_pickle_needs_permission():
+    with pytest.raises(MalformedInput, match="pickled"):
+        unpack(pack(Node(), may_pickle=True))
+
+
+@pytest.mark.parametrize("action", ["class", "type", "sparse"])
+def test_worker_cannot_choose_other_classes(action):
+    own = result_samples.__name__
+    for name in [("this", "s"), ("os", "getpid"), ("subprocess", "Popen"), (own, "Path"), (own, "Finalized")]:
+        with pytest.raises(MalformedInput):
+            unpack({"$objects": [[action, "==", *name]]})
+    assert "this" not in sys.modules
+
+
+def test_worker_cannot_set_special_attributes():
+    for value in (Node(a=1), optimize.OptimizeResult(a=1)):
+        packed = pack(value)
+        packed["$objects"][-2][-2] = "__array_interface__"
+        with pytest.raises(MalformedInput, match="special attribute"):
+            unpack(packed)
+
+
+@pytest.mark.parametrize(("name", "indices"), [("indices", [0, 2]), ("indices", [-1, 0]), ("indptr", [0, 2, 0])])
+def test_invalid_sparse_indices_are_rejected(name, indices):
+    array = sparse.csr_array(np.eye(2))
+    getattr(array, name)[:] = indices
+    with pytest.raises(MalformedInput, match="sparse array"):
+        unpack(pack(array))
+
+
+@pytest.mark.parametrize(("width", "depth"), [(1, 2000), (2, 60)])
+def test_tuple_that_cannot_be_hashed_safely_is_rejected(width, depth):
+    steps = [["create", "=" + "@" * width, 0, *[index] * width] for index in range(depth)]
+    with pytest.raises(MalformedInput, match="too deep or too large"):
+        unpack({"$objects": [["class", "==", "builtins", "tuple"], *steps]})
+
+
+def test_damaged_results_raise_only_malformed_input():
+    command = tied([sys.executable, "-m", result_samples.__name__, "1", "10000"])
+    assert 500 < int(subprocess.check_output(command, timeout=TEST_TIMEOUT_S)) < 9000
