@@ -64,7 +64,7 @@ def reject_class(kind: type, reason: str = "") -> Rejection:
 
 
 def find_base(kind: type) -> Any:
-    return next(base for base in _BASES if issubclass(kind, base))
+    return next(base for base in _BASES if base in kind.__mro__)
 
 
 def check_class(kind: type, own_modules: Collection[str]) -> None:
@@ -175,15 +175,23 @@ def build_sparse(kind: Any, rows: int, columns: int, *arrays: Any) -> object:
     data, first, second = (array.copy() for array in arrays)
     if data.dtype.kind not in "biufc" or not {first.dtype, second.dtype} <= {numpy.dtype("i4"), numpy.dtype("i8")}:
         raise ValueError("a sparse array has an invalid dtype")
+    is_wide = first.dtype == "i8"  # the constructor of a matrix narrows its indices
     if kind.__name__.startswith("coo"):
         _check_indices(first, rows)
         _check_indices(second, columns)
-        return kind((data, (first, second)), shape=(rows, columns))
+        built = kind((data, (first, second)), shape=(rows, columns))
+        if is_wide:
+            built.coords = (built.row.astype("i8"), built.col.astype("i8"))
+        return built
     _check_indices(first, columns if kind.__name__.startswith("csr") else rows)
     _check_indices(second, len(data) + 1)
     if (second[1:] < second[:-1]).any():
         raise ValueError("a sparse array has decreasing offsets")
-    return kind((data, first, second), shape=(rows, columns))
+    built = kind((data, first, second), shape=(rows, columns))
+    if is_wide:
+        built.indices = built.indices.astype("i8")
+        built.indptr = built.indptr.astype("i8")
+    return built
 
 
 def _check_indices(indices: Any, limit: int) -> None:

@@ -167,7 +167,7 @@ def _split_contents(value: Any, base: Any) -> tuple[Sequence[Any], list[Any]]:
     if base in (tuple, frozenset):
         return list(base.__iter__(value)), []
     if issubclass(base, dict):
-        arguments = [defaultdict(value.default_factory)] if base is defaultdict else []
+        arguments: list[Any] = [defaultdict(value.default_factory)] if base is defaultdict else []
         return arguments, list(chain.from_iterable(base.items(value)))
     if base in (list, set, deque):
         return [value.maxlen] if base is deque else [], list(base.__iter__(value))
@@ -353,7 +353,7 @@ class _Unpacker:
         if base is BaseException:
             return create_exception(kind, tuple(arguments))
         if base is tuple:
-            instance = base.__new__(kind, arguments)
+            instance: Any = base.__new__(kind, arguments)
             self._measure(instance)
             return instance
         if base is frozenset:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from types import MemberDescriptorType
 from typing import Any, Final
 
@@ -60,12 +60,18 @@ def list_imported_classes(raised: Raised) -> Iterator[type[BaseException]]:
 def create_exception(kind: type, args: tuple[Any, ...], base: type | None = None) -> Any:
     """Create an exception with only the built-in constructor that ``base``, or else its class, inherits."""
     built_in: Any = next(parent for parent in (base or kind).__mro__ if parent.__module__ == "builtins")
+    if issubclass(kind, SyntaxError | BaseExceptionGroup) and len(args) == 2 and _is_lazy(args[1]):
+        raise TypeError("the constructor would expand a sequence of any length")
     error = built_in.__new__(kind, *args)
     try:
         built_in.__init__(error, *args)  # sets attributes such as errno
     except TypeError:
         object.__setattr__(error, "args", args)  # the class may be frozen
     return error
+
+
+def _is_lazy(value: object) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, list | tuple | dict | set | str | bytes)
 
 
 def make_encodable(text: str) -> str:

@@ -127,6 +127,19 @@ def test_tuple_that_cannot_be_hashed_safely_is_rejected(width, depth):
         unpack({"$objects": [["class", "==", "builtins", "tuple"], *steps]})
 
 
+@pytest.mark.parametrize("name", ["SyntaxError", "ExceptionGroup"])
+def test_exception_does_not_expand_a_range(name):
+    with pytest.raises(MalformedInput, match="any length"):
+        unpack({"$objects": [["class", "==", "builtins", name], ["create", "===", 0, "", range(10**6)]]})
+
+
+def test_sparse_matrix_keeps_wide_indices():
+    matrix = sparse.csr_matrix(np.eye(2))
+    matrix.indices = matrix.indices.astype("i8")
+    matrix.indptr = matrix.indptr.astype("i8")
+    assert unpack(pack(matrix)).indices.dtype == "i8"
+
+
 def test_damaged_results_raise_only_malformed_input():
     command = tied([sys.executable, "-m", result_samples.__name__, "1", "10000"])
     assert 500 < int(subprocess.check_output(command, timeout=TEST_TIMEOUT_S)) < 9000
