@@ -29,6 +29,7 @@ from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
 from rendezvous.api.http.uploads import PendingUploads
 from rendezvous.api.key_directory import KeyDirectory
+from rendezvous.api.live_output import LiveBuffers
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
 from rendezvous.api.readiness import Readiness
@@ -126,6 +127,7 @@ class ApiServer:
         accept_tunnel: passes a socket and the client's IP address to the peer, or is None if there is no peer.
         inputs: stores the inputs of jobs.
         tunnels: the WebSockets that carry libp2p connections.
+        live_output: holds the output of running calls.
     """
 
     ledger: Ledger
@@ -182,6 +184,7 @@ class ApiServer:
     inputs: InputStore = attrs.Factory(
         lambda self: InputStore(self.ledger, self.store, self.publisher.charter.seed), takes_self=True
     )
+    live_output: LiveBuffers = attrs.Factory(lambda self: LiveBuffers(self.clock), takes_self=True)
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

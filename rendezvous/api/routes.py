@@ -35,6 +35,7 @@ from rendezvous.api.requester import (
     submit,
     tasks,
 )
+from rendezvous.api.requester.call_output import output_block, take_live_output
 from rendezvous.api.requester.released_clients import with_placeholder_urls
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
@@ -51,9 +52,11 @@ from rendezvous.api.worker import (
     statements,
     tunnel,
 )
+from rendezvous.api.worker.call_output import send_live_output, upload_output
 from rendezvous.api.worker.inputs import BLOCK_TYPE, input_block, input_permit
 from swarm.content.bundle import MAX_BUNDLE_BYTES
 from swarm.content.car import CAR_TYPE
+from swarm.content.cid import LEAF_BYTES
 from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
 from swarm.urls.canonical import MAX_URL_CHARACTERS
@@ -162,6 +165,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/calls", calls.call_summary, roles=_OWNER),
+    Route("POST", "/v1/jobs/{id}/live-output", take_live_output, roles=_OWNER),
+    Route("GET", "/v1/tasks/{id}/output/{cid}", output_block, roles=_OWNER, media=BLOCK_TYPE),
     Route("GET", "/v1/jobs/{id}/cost", tasks.cost, roles=_OWNER),
     Route(
         "GET",
@@ -257,6 +262,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/tasks/{id}/inputs/{cid}/permit", input_permit, roles=_WORKER),
     Route("GET", "/v1/tasks/{id}/inputs/{cid}/blocks/{block}", input_block, roles=_WORKER, media=BLOCK_TYPE),
+    Route("POST", "/v1/tasks/{id}/live-output", send_live_output, roles=_WORKER, max_body_bytes=LEAF_BYTES),
+    Route("POST", "/v1/tasks/{id}/output", upload_output, roles=_WORKER, raw=True, max_body_bytes=LEAF_BYTES),
     Route("POST", "/v1/tasks/{id}/fail", leases.fail, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/release", leases.release, roles=_WORKER),
     Route(

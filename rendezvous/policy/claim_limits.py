@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from typing import Final
 
 from swarm.content.manifest import RENDER_LABEL
@@ -32,6 +32,19 @@ def check_calls(limits: ClaimLimits | None, *, is_call: bool, held: int) -> Refu
     return Refusal(
         RefusalCode.CONCURRENCY_LIMIT, f"this worker already holds {held} function calls; its limit follows --processes"
     )
+
+
+def read_max_per_worker(spec: Mapping[str, object]) -> int | None:
+    """Return a call's limit per worker. The worker fails a call whose spec is invalid."""
+    limit = spec.get("max_per_worker")
+    return limit if isinstance(limit, int) and limit >= 1 else None
+
+
+def check_max_per_worker(limit: int | None, *, held: int) -> Refusal | None:
+    """Reject a call if the worker holds as many of its job's calls as the job allows."""
+    if limit is None or held < limit:
+        return None
+    return Refusal(RefusalCode.CONCURRENCY_LIMIT, f"this worker is at the job's limit of {limit} per worker")
 
 
 def is_browser_full(limits: ClaimLimits | None, labels: Container[str], held: int) -> bool:

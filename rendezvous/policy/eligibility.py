@@ -15,7 +15,7 @@ import msgspec
 
 from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
-from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits
+from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits, check_max_per_worker
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.families import CALL, FamilyRules, choose_rules
 from rendezvous.policy.faults import name_scope
@@ -101,13 +101,14 @@ class Requirements:
         disputed: two workers saw different pages, so a trusted worker should fetch it next.
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
         prepaid: that worker has been paid for them, so they earn no further reward.
-        job: the job of the tasks, if a worker of another program in a local swarm has set them aside.
+        job: the job of the tasks, if they have ``max_per_worker``, or another local program has set them aside.
         has_urls: if False, no limit or rule for hosts applies.
         collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
             collateral may have them.
         pays_vouchers: the tasks are known to be in channel jobs. Like ``pays_below_wei``, this is set only when needed.
         priority: the tasks' priority if they take turns, otherwise None.
         resources: what each call reserves, if anything.
+        max_per_worker: the number of the job's calls that one worker may hold.
     """
 
     tier: str
@@ -129,6 +130,7 @@ class Requirements:
     pays_vouchers: bool = False
     priority: int | None = None
     resources: Resources | None = None
+    max_per_worker: int | None = None
 
     @cached_property
     def rules(self) -> FamilyRules:
@@ -191,6 +193,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
         plugins_held: the number of tasks that it holds for plugin executors.
         renders_held: the number of tasks that it holds for its browser.
         calls_held: the number of function calls that it holds.
+        job_held: the number of those that count towards the task's ``max_per_worker``.
     """
 
     number: int
@@ -209,6 +212,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
     plugins_held: int = 0
     renders_held: int = 0
     calls_held: int = 0
+    job_held: int = 0
 
 
 @attrs.frozen(kw_only=True)
@@ -424,6 +428,7 @@ def _check_worker_limits(requirements: Requirements, host: str, candidate: Candi
     limits, kind = candidate.facts.limits, requirements.kind
     return (
         check_calls(limits, is_call=requirements.rules.uses_process, held=candidate.calls_held)
+        or check_max_per_worker(requirements.max_per_worker, held=candidate.job_held)
         or check_claim_limits(limits, host, kind, host_held=candidate.host_held, plugins_held=candidate.plugins_held)
         or check_browser(limits, requirements.requires.labels, held=candidate.renders_held)
     )

@@ -65,10 +65,11 @@ def find_record(manifest: Manifest) -> ContentRef | None:
         has_changed_tuples=outcome.has_changed_tuples,
         differences=outcome.differences,
         environment=outcome.environment,
+        relayed=outcome.relayed,
     )
     if outcome != expected or outcome.records is None or outcome.records.size_bytes > MAX_RECORD_BYTES:
         return None
-    if any(file.size_bytes > MAX_INPUT_BYTES for file in outcome.attachments):
+    if any(file.size_bytes > MAX_INPUT_BYTES for file in outcome.content_refs()):
         return None
     return outcome.records
 

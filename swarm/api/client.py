@@ -29,6 +29,7 @@ from swarm.api.trust import RootTrust
 from swarm.api.tunnel import open_tunnel
 from swarm.api.websocket import NoWebSocket
 from swarm.content.bundle import BUNDLE_TYPE
+from swarm.content.transcripts import NewOutput, OutputReceipt
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, Cid, RefusalCode
 from swarm.net.causes import Cause
@@ -311,6 +312,15 @@ class ApiClient(ApiMember):
     async def fetch_input_block(self, task: str, cid: Cid, block: Cid) -> bytes:
         """Download an unverified block of a task's input. It raises the errors of ``fetch_input_permit``."""
         return await self._call("GET", f"/v1/tasks/{task}/inputs/{cid}/blocks/{block}", timeout_s=INPUT_BLOCK_TIMEOUT_S)
+
+    async def send_live_output(self, task: str, output: NewOutput) -> bool:
+        """Send a running call's new output, and return whether the root has accepted it."""
+        body = await self._post(f"/v1/tasks/{task}/live-output", encode(output))
+        return self._decode(body, OutputReceipt).is_accepted
+
+    async def upload_output(self, task: str, block: bytes) -> None:
+        """Upload a block of a call's output, before its failure is reported."""
+        await self._post(f"/v1/tasks/{task}/output", block, content_type="application/octet-stream")
 
     async def send_statement(self, page: Statement) -> StatementRequest:
         """Send one page of this worker's statement to a restored root.

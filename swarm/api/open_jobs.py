@@ -15,9 +15,11 @@ from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, split_views
 from swarm.api.following import Follower, list_completions
 from swarm.api.results import Result
+from swarm.content.cid import parse_cid, verify_block
 from swarm.content.manifest import ContentRef
+from swarm.content.transcripts import LiveOutput
 from swarm.errors import ApiError, MalformedInput
-from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
+from swarm.model import TERMINAL, Cid, JobId, Settle, Status, TaskId
 from swarm.wire import JobView, NewTask, ResultView, TaskView, encode
 from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
 from swarm.wire.jobs import Completions
@@ -109,6 +111,17 @@ class OpenJobCalls:
         from swarm.api.inputs import upload_input
 
         return upload_input(self._connection, job, source)
+
+    def take_live_output(self, job: JobId) -> LiveOutput:
+        """Return what a drop-in's running calls have printed since the last call of this method."""
+        return self._connection.call("POST", f"/v1/jobs/{job}/live-output", LiveOutput)
+
+    def read_output(self, task: TaskId, cid: Cid) -> bytes:
+        """Download and verify a block of the output of a drop-in's failed call."""
+        parse_cid(cid)  # it comes from a worker
+        block = self._connection.send("GET", f"/v1/tasks/{task}/output/{cid}")
+        verify_block(cid, block)
+        return block
 
     def completions(self, job: JobId, cursor: int | None = None, *, wait_s: int = 0) -> Completions:
         """List a job's finished tasks in the order in which they finished, without downloading their results.

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from swarm.content.environment import EnvironmentReport
+from swarm.content.manifest import RelayedOutput
 from swarm.wire import MAX_REPORT_BYTES
 
 __all__: list[str] = []
@@ -59,6 +60,8 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     differences: tuple[str, ...] = ()
     undone: tuple[str, ...] = ()
     environment: EnvironmentReport | None = None
+    #: Set for every call with ``relays_output``, even if it has printed nothing.
+    relayed: RelayedOutput | None = None
 
 
 def encode_report(
@@ -69,14 +72,15 @@ def encode_report(
     differences: tuple[str, ...] = (),
     undone: tuple[str, ...] = (),
     environment: EnvironmentReport | None = None,
+    relayed: RelayedOutput | None = None,
 ) -> str:
     """Return a report that fits ``MAX_REPORT_BYTES``, or an empty string if there is nothing to report.
 
     If it has to be shortened, all of it is written to a file in ``directory``, which a local pool provides.
     """
-    if not (error or output or environment):
+    if not (error or output or environment or relayed):
         return ""
-    whole = msgspec.json.encode(Report(error, output, None, differences, undone, environment))
+    whole = msgspec.json.encode(Report(error, output, None, differences, undone, environment, relayed))
     if len(whole) <= MAX_REPORT_BYTES:
         return whole.decode()
     path = None
@@ -93,7 +97,7 @@ def encode_report(
             is_shortened=True,
         )
     shorter = (
-        msgspec.json.encode(Report(error, end, path, differences, undone, environment))
+        msgspec.json.encode(Report(error, end, path, differences, undone, environment, relayed))
         for end in (output, output[-1000:])
     )
     return next((data.decode() for data in shorter if len(data) <= MAX_REPORT_BYTES), "")

@@ -12,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Container, Iterable, Mapping
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -118,6 +118,10 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The caller's modules or globals, which a worker compares with its own (``swarm.functions.stamps``).
     stamps: dict[str, str] | None = None
     stamps_input: ContentRef | None = None
+    #: All of the output of sent code goes to the caller (``swarm.content.transcripts``).
+    relays_output: bool = False
+    #: The root lets one worker hold at most this many of the job's calls that have such a limit.
+    max_per_worker: Annotated[int, msgspec.Meta(ge=1)] | None = None
 
     @property
     def is_task(self) -> bool:

@@ -42,6 +42,8 @@ MAX_HEADS_CHARS: Final = 8 * 1024
 MAX_FILE_NAME_CHARS: Final = 255
 #: The limit on what a function call printed.
 MAX_OUTPUT_CHARS: Final = 8192
+#: Enough for the largest transcript.
+MAX_OUTPUT_BLOCKS: Final = 33
 #: The label of workers that render pages.
 RENDER_LABEL: Final = "render"
 #: Per page. The browser summarises its warnings before they reach this number.
@@ -61,6 +63,18 @@ class ContentRef(Response, frozen=True):
 
     cid: CidText
     size_bytes: Count
+
+
+class RelayedOutput(Response, frozen=True):
+    """The location of a call's compressed transcript (``swarm.content.transcripts``). At most one field is set."""
+
+    inline: bytes = b""
+    #: A large transcript of a call that has succeeded.
+    content: ContentRef | None = None
+    #: The parts of a large transcript of a call that has failed.
+    blocks: Annotated[tuple[CidText, ...], Meta(max_length=MAX_OUTPUT_BLOCKS)] = ()
+    #: The reason why the transcript was lost.
+    problem: DetailText = ""
 
 
 class ResponseHead(Response, frozen=True):
@@ -135,12 +149,16 @@ class UrlOutcome(Response, frozen=True):
     undone: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
     #: What sent code has met on its worker. Workers before 0.4.0 do not report it.
     environment: EnvironmentReport | None = None
+    #: It replaces ``output`` for a call with ``relays_output``.
+    relayed: RelayedOutput | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""
         refs = [self.body, self.records, self.links]
         if self.rendering is not None:
             refs += (self.rendering.response, self.rendering.screenshot)
+        if self.relayed is not None:
+            refs.append(self.relayed.content)
         return (*(ref for ref in refs if ref is not None), *self.attachments)
 
     @property

@@ -23,6 +23,8 @@ __all__: list[str] = []
 _CONTROLS: Final = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
 _IN_LINE: Final = re.compile(rf"[\t\r\n{_CONTROLS}]")
 _IN_TEXT: Final = re.compile(rf"[{_CONTROLS}]|\r(?!\n)")
+#: Colours, and erasing within the current line, are harmless.
+_IN_OUTPUT: Final = re.compile(rf"(?!\x1b\[[0-9;]{{0,64}}[mK])[{_CONTROLS}]")
 _DEFAULT_COLUMNS: Final = 80
 #: The start of a suggested command or its options, as in ``run: swarm ls``.
 _COMMAND: Final = re.compile(r"(?:^[ →]*|: |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)")
@@ -36,6 +38,19 @@ def escape_text(text: str) -> str:
 def escape_line(text: str) -> str:
     """Escape all control characters, so that the text stays on one line."""
     return _IN_LINE.sub(_escape_match, text)
+
+
+def escape_output(text: str) -> str:
+    """Escape control characters in a program's output, except tabs, line breaks, carriage returns and colours."""
+    return _IN_OUTPUT.sub(_escape_match, text)
+
+
+def is_terminal(stream: Any) -> bool:
+    """Return whether a stream is a terminal. It may be closed, None, or a program's own object."""
+    try:
+        return bool(stream.isatty())
+    except (AttributeError, OSError, ValueError):
+        return False
 
 
 def _escape_match(match: re.Match[str]) -> str:

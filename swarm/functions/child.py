@@ -20,6 +20,7 @@ import msgspec
 from swarm.content.call_reports import Undone
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
+from swarm.content.transcripts import LOG_VARIABLE
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition, get_globals
@@ -33,7 +34,13 @@ from swarm.functions.paths import check_path, is_signed
 from swarm.functions.stamps import ImportObserver
 from swarm.functions.state import stamp_globals
 from swarm.process.frames import encode_frame, read_frame
-from swarm.process.platform import keep_freed_memory, kill_group_on_close, lower_priority, set_process_name
+from swarm.process.platform import (
+    keep_freed_memory,
+    kill_group_on_close,
+    line_buffer_c_stdout,
+    lower_priority,
+    set_process_name,
+)
 
 if TYPE_CHECKING:
     import asyncio
@@ -42,6 +49,8 @@ __all__: list[str] = []
 
 #: A shared worker's functions get about a tenth of a core that its owner's programs also want.
 NICENESS: Final = 10
+#: They flush the buffers that Python does not own.
+_flushers: Final[list[Callable[[], object]]] = []
 _MESSAGES: Final = msgspec.json.Decoder(Setup | Request)
 
 
@@ -56,6 +65,8 @@ def main(lifeline: int, stop: int, path: list[str], argv: list[str]) -> None:
     else:
         sys.path[:] = path
         sys.argv = argv
+    if LOG_VARIABLE in os.environ:
+        _flushers.append(line_buffer_c_stdout())
     serve(connection, lifeline, stop)
 
 
@@ -102,6 +113,8 @@ def _send(connection: socket.socket, message: Imported | Response, body: bytes =
     for output in (sys.stdout, sys.stderr):  # this process may end by being killed
         with contextlib.suppress(OSError, ValueError, AttributeError):  # a function may close or replace them
             output.flush()
+    for flush in _flushers:
+        flush()
     connection.sendall(encode_frame(msgspec.json.encode(message), body))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import math
 import os
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -65,6 +66,14 @@ class FunctionExecutor:
             call = msgspec.convert(task.spec, Call)
         except msgspec.ValidationError as exc:
             raise TaskFailed(Reason.BAD_SPEC, f"the spec is not a call: {exc}") from exc
+        return Execution(outcomes=(await self._run(call, task, tools),))
+
+    async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
+        return await self._run_in_child(call, task, tools, lambda _: None)
+
+    async def _run_in_child(
+        self, call: Call, task: TaskBody, tools: Tools, on_borrowed: Callable[[ChildProcess], None]
+    ) -> UrlOutcome:
         self._check_call(call, task)
         async with AsyncExitStack() as inputs:
             needs = await self._list_needs(call, task, tools, inputs)
@@ -75,6 +84,7 @@ class FunctionExecutor:
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
             initializer = None if call.initializer is None else await _prepare(call.initializer, tools, inputs)
             async with self._children.borrow(needs) as child:
+                on_borrowed(child)
                 started_at = trio.current_time()
                 prepared = prepared or await _prepare(call, tools, inputs)
                 if child.owner != needs.owner:
@@ -99,7 +109,7 @@ class FunctionExecutor:
                 environment=response.environment,
             )
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
-        outcome = UrlOutcome(
+        return UrlOutcome(
             url="",
             records=await tools.store(await _adapt_record(record, call, task)),
             record_count=1,
@@ -111,7 +121,6 @@ class FunctionExecutor:
             differences=differences,
             environment=response.environment,
         )
-        return Execution(outcomes=(outcome,))
 
     async def _initialize(self, child: ChildProcess, initializer: _Prepared | None, timeout_s: float) -> None:
         if initializer is None:

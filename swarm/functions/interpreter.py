@@ -40,6 +40,14 @@ class Interpreter(NamedTuple):
     path: Sequence[str] | None = None
 
 
+class Streams(NamedTuple):
+    """The descriptors for a child's output. By default, it shares this process's streams."""
+
+    stdout: int | None = None
+    stderr: int | None = None
+    log: int = NO_DESCRIPTOR
+
+
 OWN_INTERPRETER: Final = Interpreter()
 
 
@@ -48,7 +56,7 @@ def start_interpreter(
     lifeline: int,
     environment: Mapping[str, str],
     *,
-    output: int | None = None,
+    output: Streams | None = None,
     stop: int = NO_DESCRIPTOR,
     flags: Sequence[str] = (),
     argv: Sequence[str] = (),
@@ -57,16 +65,17 @@ def start_interpreter(
 ) -> subprocess.Popen[bytes]:
     """Start a child in its own session, so that Ctrl-C does not reach it, and its descendants can be killed with it.
 
-    ``swarm.functions.child.serve`` describes the descriptors. Without ``output``, it shares this process's streams.
+    ``swarm.functions.child.serve`` describes the descriptors.
     """
     path = [os.path.abspath(entry) for entry in interpreter.path or sys.path]
+    output = output or Streams()
     return subprocess.Popen(
         [*interpreter.command, *flags, "-P", "-c", _PROGRAM, str(lifeline), str(stop), str(len(path)), *path, *argv],
         stdin=connection,
-        stdout=output,
-        stderr=output,
+        stdout=output.stdout,
+        stderr=output.stderr,
         env=environment,
         cwd=directory,
-        pass_fds=[descriptor for descriptor in (lifeline, stop) if descriptor != NO_DESCRIPTOR],
+        pass_fds=[descriptor for descriptor in (lifeline, stop, output.log) if descriptor != NO_DESCRIPTOR],
         start_new_session=True,
     )

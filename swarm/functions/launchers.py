@@ -11,7 +11,8 @@ import subprocess
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
-from swarm.functions.interpreter import OWN_INTERPRETER, Interpreter, start_interpreter
+from swarm.content.transcripts import LOG_VARIABLE
+from swarm.functions.interpreter import NO_DESCRIPTOR, OWN_INTERPRETER, Interpreter, Streams, start_interpreter
 
 __all__: list[str] = []
 
@@ -34,20 +35,22 @@ class Launched(NamedTuple):
     pid: int | None = None
 
 
-#: Takes the child's ends of its connection, its lifeline and, if its output is captured, the pipe for that.
-Launch = Callable[[int, int, int | None], Launched]
+#: Takes the child's ends of its connection, its lifeline and, if its output is captured, the pipes for that.
+Launch = Callable[[int, int, Streams | None], Launched]
 
 
 def launch_own(
     environment: Mapping[str, str],
     connection: int,
     lifeline: int,
-    output: int | None,
+    output: Streams | None,
     *,
     interpreter: Interpreter = OWN_INTERPRETER,
 ) -> Launched:
     """Start a child of this process."""
-    output = _STDERR if output is None else output
+    output = output or Streams(_STDERR, _STDERR)
+    if output.log != NO_DESCRIPTOR:
+        environment = {**environment, LOG_VARIABLE: str(output.log)}
     process = start_interpreter(connection, lifeline, environment, output=output, interpreter=interpreter)
 
     def kill(is_graceful: bool) -> int | None:
@@ -64,7 +67,7 @@ def launch_own(
 
 
 def launch_in_program(
-    address: str, variables: Mapping[str, str], connection: int, lifeline: int, _output: int | None
+    address: str, variables: Mapping[str, str], connection: int, lifeline: int, _output: Streams | None
 ) -> Launched:
     """Ask the pool that listens at an address for a child. ``swarm.pool.starter`` describes the exchange."""
     with contextlib.ExitStack() as cleanup:

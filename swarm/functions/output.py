@@ -5,18 +5,19 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
 from swarm.content.manifest import MAX_OUTPUT_CHARS
 from swarm.executors.tracebacks import mask_text
+from swarm.functions.interpreter import Streams
 
 __all__: list[str] = []
 
 #: This leaves room for the masks, and for the line that says how much is missing.
 MAX_KEPT_BYTES: Final = MAX_OUTPUT_CHARS // 2
-_PIPE_BYTES: Final = 1024 * 1024
+PIPE_BYTES: Final = 1024 * 1024
 _STDERR: Final = 2
 
 
@@ -24,6 +25,16 @@ def write_to_log(data: bytes) -> None:
     """Write to the worker's standard error, as a child process does."""
     with contextlib.suppress(OSError), open(_STDERR, "wb", closefd=False) as log:
         log.write(data)
+
+
+class Capture(Protocol):
+    """A reader of a child's output. ``Output`` describes the methods."""
+
+    def open(self, own_ends: contextlib.ExitStack, child_ends: contextlib.ExitStack) -> Streams: ...
+
+    async def read_until_readable(self, descriptor: int) -> None: ...
+
+    def take(self) -> str: ...
 
 
 class Output:
@@ -40,13 +51,13 @@ class Output:
         self._end = b""
         self._size_bytes = 0
 
-    def open(self, own_ends: contextlib.ExitStack, child_ends: contextlib.ExitStack) -> int:
+    def open(self, own_ends: contextlib.ExitStack, child_ends: contextlib.ExitStack) -> Streams:
         """Create the pipe, add each end to the stack that closes it, and return the child's."""
         self._pipe, write_end = os.pipe()
         os.set_blocking(self._pipe, False)
         own_ends.callback(self._close, self._pipe)
         child_ends.callback(os.close, write_end)
-        return write_end
+        return Streams(write_end, write_end)
 
     async def read_until_readable(self, descriptor: int) -> None:
         """Read from the pipe until another descriptor is readable."""
@@ -77,7 +88,7 @@ class Output:
     def _read(self) -> bool:
         """Read what has been printed. Return False if nothing more can be."""
         try:
-            data = b"" if self._pipe is None else os.read(self._pipe, _PIPE_BYTES)
+            data = b"" if self._pipe is None else os.read(self._pipe, PIPE_BYTES)
         except BlockingIOError:
             return True
         if self._environment is not None:

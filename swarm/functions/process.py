@@ -19,7 +19,7 @@ import trio
 from swarm.content.environment import EnvironmentReport
 from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Setup
-from swarm.functions.output import Output, write_to_log
+from swarm.functions.output import Capture, write_to_log
 from swarm.process.frames import LENGTHS, encode_frame
 
 __all__: list[str] = []
@@ -56,7 +56,7 @@ class ChildProcess:
     max_import_s: float = math.inf
     max_processes: float = math.inf
 
-    def __init__(self, launch: Launch, *, output: Output | None = None, keeps_files: bool = False) -> None:
+    def __init__(self, launch: Launch, *, output: Capture | None = None, keeps_files: bool = False) -> None:
         self.versions: dict[str, str | None] = {}
         self.owner: str | None = None
         self.calls_left = math.inf

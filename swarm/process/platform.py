@@ -12,6 +12,7 @@ import socket
 import sys
 import threading
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -227,3 +228,17 @@ def _prctl(option: int, value: int | bytes) -> None:
     import ctypes
 
     ctypes.CDLL(None).prctl(option, value)
+
+
+def line_buffer_c_stdout() -> Callable[[], object]:
+    """Make C libraries write each line at once, even to a pipe. Return a function that flushes unfinished lines."""
+    try:
+        import ctypes
+
+        libc = ctypes.CDLL(None)
+        stdout = ctypes.c_void_p.in_dll(libc, "__stdoutp" if sys.platform == "darwin" else "stdout")
+    except (ImportError, OSError, ValueError):  # this Python is static, or was built without libffi
+        return lambda: None
+    line_buffered = 1  # _IOLBF
+    libc.setvbuf(stdout, None, line_buffered, ctypes.c_size_t(0))
+    return functools.partial(libc.fflush, stdout)

@@ -103,6 +103,8 @@ class KindSupport(Response, frozen=True):
     may_send_code: bool = False
     #: The root accepts ``templates`` in this kind's spec, and withholds it from workers that do not know it.
     has_templates: bool = False
+    #: The number of processes of each of the workers, largest first. It is 1 for one that does not report it.
+    cores: tuple[int, ...] = ()
 
 
 DUPLICATE_IDENTITY: Final = Stall(

@@ -319,7 +319,7 @@ async def work(
         nursery.start_soon(limiter.run)
         input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
         if settings.runs_sent_code:
-            cast("CodeExecutor", means.executors[CODE_KIND]).start(input_cache, machine.withdraw_label)
+            cast("CodeExecutor", means.executors[CODE_KIND]).start(input_cache, machine.withdraw_label, api)
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
         slot = partial(

@@ -4,7 +4,9 @@ import errno
 import importlib
 import io
 import json
+import logging
 import os
+import random
 import socket
 import subprocess
 import sys
@@ -18,6 +20,9 @@ import pytest
 import swarm
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.content.transcripts import MAX_OUTPUT_BYTES
+from swarm.dropin.logs import describe_logging
+from swarm.dropin.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask, Requires
@@ -26,6 +31,7 @@ from tests.acceptance.test_pool import failure, result
 from tests.package_index import Index, list_files, write_files
 from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run as run_command
+from tests.swarm.dropin.test_output import Terminal
 
 pytestmark = pytest.mark.xdist_group("sent_code")  # so that the swarm is started only once
 
@@ -528,3 +534,96 @@ def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tm
     assert done.stderr.count("  another version of the module rates\n  tinymath 1.0 instead of 2.0\nUpdate") == 1
     (withdrawn,) = worker.process.events("function_withdrawn")
     assert withdrawn["reason"] == "rates has changed since the worker started"
+
+
+PRINTER = """
+import ctypes, logging, os, random, sys, time
+from swarm.dropin.logs import forward_logging
+
+def run(source):
+    exec(source, globals())
+    return os.getpid()
+"""
+
+
+def start_relayed(client, *sources, initializer=None, **fields):
+    """Submit a call with relayed output for each piece of source, and return their job."""
+    job = client.open_job()
+    archive = build_archive({"code": None, "code/job.py": PRINTER.encode(), "lock.json": b"{}"})
+    code = SentCode(bundle=client.upload_input(job, archive), location=Location("job", "run"))
+
+    def build(number, source, **more):
+        return Call(function="job.run", number=number, arguments=json.dumps([[source], {}]), code=code, **more)
+
+    fields |= {"relays_output": True, "initializer": initializer and build(0, initializer)}
+    specs = [msgspec.to_builtins(build(number, source, **fields)) for number, source in enumerate(sources)]
+    client.submit([NewTask(kind=CODE_KIND, spec=spec, max_attempts=1) for spec in specs], job=job)
+    client.close_job(job)
+    return job
+
+
+def run_relayed(client, source, **fields):
+    job = start_relayed(client, source, **fields)
+    (finished,) = client.as_completed(job, raw=True)
+    OutputRelay(client, job).finish(finished)
+    return finished
+
+
+@pytest.mark.parametrize("size", [10, 2_500_000])
+@pytest.mark.parametrize(("end", "reason"), [("", None), ("1 / 0", "executor_error"), ("os._exit(3)", "crashed")])
+def test_relayed_output_is_whole(lab, capsysbinary, size, end, reason):
+    source = f"sys.stdout.buffer.write(random.Random(0).randbytes({size})); print()\n"
+    source += f"os.system('echo shell >&2'); ctypes.CDLL(None).puts(b'C'); {end}"
+    assert run_relayed(lab.connect(), source, initializer="print('ready')").reason == reason
+    assert capsysbinary.readouterr() == (b"ready\n" + random.Random(0).randbytes(size) + b"\nC\n", b"shell\n")
+
+
+def test_output_beyond_the_limit_is_reported(lab, capsysbinary):
+    run_relayed(lab.connect(), f"sys.stdout.buffer.write(os.urandom({MAX_OUTPUT_BYTES + 7})); 1 / 0")
+    stdout, stderr = capsysbinary.readouterr()
+    assert len(stdout) == MAX_OUTPUT_BYTES
+    assert b"the last 7 bytes" in stderr
+
+
+def test_log_records_arrive_once_and_in_order_with_printed_lines(lab, capsys, monkeypatch):
+    handler = logging.StreamHandler(sys.stdout)
+    handler.setFormatter(logging.Formatter("%(levelname)s %(message)s %(row)s"))
+    logger = logging.getLogger("relayed")
+    monkeypatch.setattr(logger, "handlers", [handler])
+    monkeypatch.setattr(logger, "level", logging.INFO)
+    source = f"""
+log = logging.getLogger("relayed")
+for row in range(100):
+    forward_logging({describe_logging()})
+    log.addHandler(logging.StreamHandler())
+    print(row)
+    log.debug("hidden")
+    log.info("%d%%", row, extra=dict(row=range(row)))
+"""
+    assert run_relayed(lab.connect(), source).reason is None
+    assert capsys.readouterr() == ("".join(f"{row}\nINFO {row}% range(0, {row})\n" for row in range(100)), "")
+
+
+def test_a_terminal_shows_output_while_the_call_runs(lab, monkeypatch):
+    monkeypatch.setattr(sys, "stdout", terminal := Terminal())
+    client = lab.connect()
+    signal = lab.granted / "seen"
+    job = start_relayed(
+        client, f"print('first')\nwhile not os.path.exists('{signal}'): time.sleep(0.02)\nprint('last')"
+    )
+    relay = OutputRelay(client, job)
+    until(lambda: relay.poll() or terminal.getvalue(), "live output")
+    signal.touch()
+    relay.finish(*client.as_completed(job, raw=True))
+    signal.unlink()
+    assert terminal.getvalue() == "first\nlast\n"
+
+
+def test_max_per_worker_limits_the_processes(lab, capsys):
+    client = lab.connect()
+    job = start_relayed(client, *["pass"] * 20, initializer="print('started')", max_per_worker=1)
+    relay = OutputRelay(client, job)
+    for finished in client.as_completed(job, raw=True):
+        assert finished.reason is None
+        relay.finish(finished)
+    assert capsys.readouterr() == ("started\n", "")

@@ -8,6 +8,7 @@ from rendezvous.api.http.request import Call, Query
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
 from swarm.wire import BINARY_VALUES, MAX_REQUIRED_LABELS, KindSupport, Requires
+from swarm.wire.workers import ONE_CORE
 
 __all__: list[str] = []
 
@@ -37,6 +38,11 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
     senders = await server.ledger.read(lambda reader: reader.list_code_senders(), brief=True)
     workers = server.fleet.list_eligible(kind, requires, owner=owner)
     outdated = [worker for worker in workers if BINARY_VALUES not in worker.facts.versions]
+    cores = [(worker.facts.resources or ONE_CORE).cores for worker in workers]
     return KindSupport(
-        workers=len(workers), outdated=len(outdated), may_send_code=owner in senders, has_templates=kind == "crawl-page"
+        workers=len(workers),
+        outdated=len(outdated),
+        may_send_code=owner in senders,
+        has_templates=kind == "crawl-page",
+        cores=tuple(sorted(cores, reverse=True)),
     )

@@ -79,6 +79,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "input_permit": frozenset({_C.INVALID_ASSIGNEE}),
     "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
     "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH}),
+    "output_block": frozenset({_C.IPFS_UNAVAILABLE}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "pause_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),
     "proxied_robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
@@ -98,6 +99,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "save_cookies": _NOT_HELD,
     "login_session": _NOT_HELD,
     "peer_tunnel": frozenset({_C.NOT_FOUND}),
+    "send_live_output": frozenset({_C.INVALID_ASSIGNEE}),
     "send_test_alert": frozenset({_C.WRONG_STATUS}),
     "session": frozenset({_C.DUPLICATE_IDENTITY}),
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
@@ -106,6 +108,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
+    "upload_output": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "upload_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
 }
 

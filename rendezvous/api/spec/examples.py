@@ -80,6 +80,7 @@ BODIES: Final[Mapping[str, Any]] = {
         "fence": 1,
         "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],
     },
+    "send_live_output": {"pieces": [{"channel": 1, "offset": 0, "data": "c3RlcCAxCg=="}]},
     "submit_statement": {"results": [{"task": _TASK, "fence": 7}], "is_last": True},
     "put_rule": {"kind": "pause", "host": "example.com", "why": "requested by the site owner"},
     "pause": {"host": "example.com", "why": "requested by the site owner"},

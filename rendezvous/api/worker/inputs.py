@@ -16,7 +16,7 @@ from swarm.protocol.inputs import Permit, sign_permit
 __all__: list[str] = []
 
 BLOCK_TYPE: Final = "application/vnd.ipld.raw"
-_NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
+NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
 
 
 async def input_permit(server: ApiServer, call: Call) -> Permit | Refusal:
@@ -26,7 +26,7 @@ async def input_permit(server: ApiServer, call: Call) -> Permit | Refusal:
     """
     worker = call.identity.worker
     if worker is None:
-        return _NOT_A_WORKER
+        return NOT_A_WORKER
     found = await _find_block(server, call, call.path("cid"))
     if isinstance(found, Refusal):
         return found
@@ -49,7 +49,7 @@ async def input_block(server: ApiServer, call: Call) -> web.Response | Refusal:
 async def _find_block(server: ApiServer, call: Call, cid: Cid) -> StoredBlock | Refusal:
     worker = call.identity.worker
     if worker is None:
-        return _NOT_A_WORKER
+        return NOT_A_WORKER
     now = server.ledger.now()
     return await server.ledger.read(
         lambda reader: reader.find_input_block(worker, call.path("id"), call.path("cid"), cid, now=now), brief=True

@@ -2,6 +2,8 @@
 
 A node is recorded only together with or after all of its children. A job that has an input's root block therefore has
 the whole input, and its owner has proved that by uploading it. Knowing a CID is never enough.
+
+The large output of a failed call is stored in the same way, with the task's ID in place of an input's CID.
 """
 
 from __future__ import annotations
@@ -57,6 +59,21 @@ class StoredBlock(Value, frozen=True):
     stored: Cid
 
 
+class RelayingCall(Value, frozen=True):
+    """A running call that relays its output, and the number of blocks that its attempts have uploaded."""
+
+    job: JobId
+    owner: str
+    block_count: int
+
+
+class _HeldTask(Value, frozen=True):
+    job: int
+    job_id: JobId
+    owner: str
+    call: Call | None
+
+
 class _Body(msgspec.Struct):
     spec: Call
 
@@ -104,8 +121,42 @@ class InputReader(Reader):
         self, worker: WorkerRef, task: TaskId, input_cid: Cid, cid: Cid, *, now: float
     ) -> StoredBlock | Refusal:
         """Look up a block for a worker, which must hold the lease on a task that needs the input."""
+        held = self._find_held(worker, task, now)
+        if isinstance(held, Refusal):
+            return held
+        if held.call is None or input_cid not in {ref.cid for ref in held.call.inputs}:
+            return Refusal(RefusalCode.NOT_FOUND, f"{input_cid} is not an input of task {task}")
+        sql = "SELECT cid, stored FROM input_blocks WHERE job = :job AND input = :input AND cid IN (:input, :cid)"
+        stored = dict(self._database.rows(sql, job=held.job, input=input_cid, cid=cid))
+        if input_cid not in stored:
+            return Refusal(RefusalCode.NOT_FOUND, f"the input {input_cid} was not uploaded to this task's job")
+        if cid not in stored:
+            return Refusal(RefusalCode.NOT_FOUND, f"{cid} is not a block of the input {input_cid}")
+        return StoredBlock(held.owner, stored[cid])
+
+    def find_relaying_call(self, worker: WorkerRef, task: TaskId, *, now: float) -> RelayingCall | Refusal:
+        """Look up a call for a worker, which must hold its lease."""
+        held = self._find_held(worker, task, now)
+        if isinstance(held, Refusal):
+            return held
+        if held.call is None or not held.call.relays_output:
+            return Refusal(RefusalCode.NOT_FOUND, f"task {task} does not relay its output")
+        sql = "SELECT cid FROM input_blocks WHERE job = :job AND input = :task"
+        return RelayingCall(held.job_id, held.owner, len(self._database.rows(sql, job=held.job, task=task)))
+
+    def find_output_block(self, task: TaskId, cid: Cid) -> StoredBlock | None:
         sql = """
-            SELECT job, owner, body FROM tasks
+            SELECT owner, stored FROM tasks
+            JOIN jobs ON jobs.n = tasks.job
+            JOIN input_blocks ON input_blocks.job = tasks.job
+            WHERE tasks.id = :task AND input = :input AND input_blocks.cid = :cid
+        """
+        row = self._database.row(sql, task=task, input=task, cid=cid)
+        return None if row is None else StoredBlock(row.owner, row.stored)
+
+    def _find_held(self, worker: WorkerRef, task: TaskId, now: float) -> _HeldTask | Refusal:
+        sql = """
+            SELECT job, jobs.id AS job_id, owner, body FROM tasks
             JOIN jobs ON jobs.n = tasks.job
             JOIN task_bodies ON task_bodies.seq = tasks.seq
             JOIN workers ON workers.n = tasks.worker
@@ -115,15 +166,7 @@ class InputReader(Reader):
         held = self._database.row(sql, task=task, address=worker.address, instance=worker.instance, now=now)
         if held is None:
             return Refusal(RefusalCode.INVALID_ASSIGNEE, f"this worker holds no lease on task {task}")
-        if input_cid not in _list_inputs(held.body):
-            return Refusal(RefusalCode.NOT_FOUND, f"{input_cid} is not an input of task {task}")
-        sql = "SELECT cid, stored FROM input_blocks WHERE job = :job AND input = :input AND cid IN (:input, :cid)"
-        stored = dict(self._database.rows(sql, job=held.job, input=input_cid, cid=cid))
-        if input_cid not in stored:
-            return Refusal(RefusalCode.NOT_FOUND, f"the input {input_cid} was not uploaded to this task's job")
-        if cid not in stored:
-            return Refusal(RefusalCode.NOT_FOUND, f"{cid} is not a block of the input {input_cid}")
-        return StoredBlock(held.owner, stored[cid])
+        return _HeldTask(held.job, held.job_id, held.owner, _read_call(held.body))
 
     def iter_stored_inputs(self) -> Iterator[Cid]:
         """Yield the CIDs of the encrypted blocks of all jobs that have not been deleted. Some may be repeated."""
@@ -134,8 +177,8 @@ class InputReader(Reader):
         yield from (row.stored for row in self._database.scan(sql, after=""))
 
 
-def _list_inputs(body: str) -> set[Cid]:
+def _read_call(body: str) -> Call | None:
     try:
-        return {ref.cid for ref in msgspec.json.decode(body, type=_Body).spec.inputs}
+        return msgspec.json.decode(body, type=_Body).spec
     except msgspec.ValidationError:  # the task does not call a function
-        return set()
+        return None

@@ -165,7 +165,7 @@ def encode_requirements(requirements: Requirements) -> str:
     key: dict[str, Any] = {"kind": requirements.kind, "tier": requirements.tier}
     if requires:
         key["requires"] = requires
-    for name in ("owner", "reserved_for", "job", "priority"):
+    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker"):
         if (value := getattr(requirements, name)) is not None:
             key[name] = value
     if requirements.passed_over:
@@ -199,6 +199,7 @@ def decode_requirements(key: str) -> Requirements:
         owner=values.get("owner"),
         passed_over=frozenset(values.get("passed_over", ())),
         resources=read_resources(values),
+        max_per_worker=values.get("max_per_worker"),
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),

@@ -64,6 +64,8 @@ class Claimant:
     plugins_held: int = 0
     renders_held: int = 0
     calls_held: int = 0
+    #: Counts only the calls that have ``max_per_worker``.
+    held_by_job: Counter[JobId | None] = attrs.field(factory=Counter)
     usage: Usage = attrs.field(factory=Usage)
     holds_suspect: bool = False
     held_scopes: set[str] = attrs.field(factory=set)
@@ -83,6 +85,8 @@ class Claimant:
         if requirements.rules.uses_process:
             self.calls_held += count
             self.usage.add(requirements.resources, count)
+        if requirements.max_per_worker is not None:
+            self.held_by_job[requirements.job] += count
         self.holds_suspect |= requirements.suspect
         if requirements.fault_scope is not None:
             self.held_scopes.add(requirements.fault_scope)
@@ -171,7 +175,7 @@ class Claimants:
         """Count a task as held, and drop the cached decisions that it may affect."""
         tx, claimant = self._tx, self.by_worker[poll.worker.n]
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
-        if is_suspected(tx, poll.worker.n, requirements):
+        if requirements.max_per_worker or is_suspected(tx, poll.worker.n, requirements):
             self._eligibility.clear()
         are_calls_full = check_calls(
             poll.op.facts.limits, is_call=requirements.rules.uses_process, held=claimant.calls_held
@@ -235,6 +239,7 @@ class Claimants:
                 plugins_held=claimant.plugins_held,
                 renders_held=claimant.renders_held,
                 calls_held=claimant.calls_held,
+                job_held=claimant.held_by_job.get(requirements.job, 0),
                 others=slow and self._has_other_work(poll),
             ),
             rules=tx.rule_cache.rules,

@@ -21,7 +21,7 @@ from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.faults import is_suspected
 from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
-from rendezvous.policy.claim_limits import are_plugins_full, check_calls, is_browser_full
+from rendezvous.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
 from rendezvous.policy.eligibility import (
     NEEDS_JSON,
     NEEDS_URLS,
@@ -253,11 +253,9 @@ class ReadyTasks:
 
     def _is_at_limit(self, claimant: Claimant) -> bool:
         """Return whether limits on this claimant made it leave tasks that another worker could take."""
-        limits, worker = claimant.poll.op.facts.limits, claimant.poll.worker.n
+        worker = claimant.poll.worker.n
         return bool(self._skipped or self._has_underpaid) or any(
-            are_plugins_full(limits, requirements.kind, claimant.plugins_held)
-            or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
-            or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
+            _is_full(claimant, requirements)
             or check_requirements(requirements, claimant.poll.op.facts) in (NEEDS_URLS, NEEDS_JSON, OTHER_SENDERS)
             or check_size(requirements.resources, claimant.poll.op.facts.resources)
             or claimant.check_room(requirements)
@@ -339,6 +337,16 @@ class ReadyTasks:
         else:
             self._tx.hosts.place_now(row, pays_vouchers=True)
         return True
+
+
+def _is_full(claimant: Claimant, requirements: Requirements) -> bool:
+    limits = claimant.poll.op.facts.limits
+    return bool(
+        are_plugins_full(limits, requirements.kind, claimant.plugins_held)
+        or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
+        or check_max_per_worker(requirements.max_per_worker, held=claimant.held_by_job[requirements.job])
+        or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
+    )
 
 
 def _name_size(requirements: Requirements) -> tuple[object, ...]:

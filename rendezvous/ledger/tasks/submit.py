@@ -25,6 +25,7 @@ from rendezvous.ledger.state.storage_limits import find_limit
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
+from rendezvous.policy.claim_limits import read_max_per_worker
 from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.order import rank
@@ -370,6 +371,8 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             priority=item.task.priority,
             has_urls=bool(item.task.urls),
             resources=read_resources(item.task.spec),
+            job=item.job.id,
+            max_per_worker=read_max_per_worker(item.task.spec),
         )
         for item in new_tasks
     ]
@@ -432,6 +435,8 @@ def _requirements_key(
     priority: int,
     has_urls: bool,
     resources: Resources | None,
+    job: JobId,
+    max_per_worker: int | None,
 ) -> str:
     decoded = msgspec.json.decode(requires, type=Requires)
     if is_trusted_only:
@@ -446,4 +451,6 @@ def _requirements_key(
         priority=priority if rules.takes_turns else None,
         resources=resources if rules.uses_process else None,
     )
+    if rules.uses_process and max_per_worker is not None:
+        requirements = attrs.evolve(requirements, job=job, max_per_worker=max_per_worker)
     return encode_requirements(requirements)

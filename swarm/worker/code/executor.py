@@ -17,7 +17,7 @@ from cachetools import LRUCache
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import Call, SentCode
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
-from swarm.content.manifest import ContentRef
+from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed, Tools
 from swarm.formatting.sizes import format_bytes
@@ -32,6 +32,7 @@ from swarm.wire import TaskBody
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
+from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, Sandbox
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import delete_tree, measure_tree
@@ -71,14 +72,28 @@ class CodeExecutor(FunctionExecutor):
         self._directory: Final = directory
         self._variables: Final = variables
         self._environments: Environments | None = None
+        self._api: OutputApi | None = None
         self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
-    def start(self, cache: InputCache, withdraw_label: Callable[[str], None]) -> None:
+    def start(self, cache: InputCache, withdraw_label: Callable[[str], None], api: OutputApi) -> None:
         """Provide what exists only after the worker has announced its executors."""
+        self._api = api
         self._environments = Environments(
             cache, self._variables, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version)
         )
+
+    async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
+        if not call.relays_output:
+            return await super()._run(call, task, tools)
+        assert self._api is not None  # noqa: S101 -- the worker has started
+        relay = Relay(self._api, task.id)
+        try:
+            outcome = await self._run_in_child(call, task, tools, partial(_attach_relay, relay))
+        except TaskFailed as exc:
+            exc.report = await relay.add_to_report(exc.report)
+            raise
+        return msgspec.structs.replace(outcome, relayed=await relay.store(tools))
 
     def _check_call(self, call: Call, task: TaskBody) -> None:
         if task.code_sender is None:
@@ -96,8 +111,8 @@ class CodeExecutor(FunctionExecutor):
         return Needs(
             function=call.function,
             resources=call.resources,
-            owner=f"{task.job} {bundle.cid} {environment.build_id}",
-            start_guest=partial(self._start_child, bundle, environment, tools),
+            owner=f"{task.job} {bundle.cid} {environment.build_id} {call.relays_output}",
+            start_guest=partial(self._start_child, call, environment, tools),
         )
 
     async def _open_environment(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Environment:
@@ -130,14 +145,16 @@ class CodeExecutor(FunctionExecutor):
         return environment
 
     async def _start_child(
-        self, bundle: ContentRef, environment: Environment, tools: Tools, variables: Mapping[str, str]
+        self, call: Call, environment: Environment, tools: Tools, variables: Mapping[str, str]
     ) -> ChildProcess:
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
         create = GuestProcess if self._sandbox is None else partial(SandboxedProcess, self._sandbox)
-        async with tools.open_directory(bundle, _BUNDLE_NAME) as tree:
+        async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
         try:
-            child = create(directory, environment, {**owners, **variables})
+            child = create(
+                directory, environment, {**owners, **variables}, RelayCapture() if call.relays_output else None
+            )
         except OSError:
             delete_tree(directory)
             raise
@@ -157,6 +174,12 @@ class CodeExecutor(FunctionExecutor):
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
         if call.function not in child.versions:
             await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
+
+
+def _attach_relay(relay: Relay, child: ChildProcess) -> None:
+    assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
+    assert child.capture is not None  # noqa: S101 -- see _start_child
+    child.capture.relay = relay
 
 
 def _get_code(call: Call) -> SentCode:

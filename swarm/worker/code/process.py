@@ -36,6 +36,7 @@ from swarm.functions.process import ChildDied, ChildProcess
 from swarm.model import Reason
 from swarm.worker.code.environments import Environment
 from swarm.worker.code.pythons import list_runtime
+from swarm.worker.code.relay import RelayCapture
 from swarm.worker.code.sandbox import (
     ENVIRONMENT,
     FILES,
@@ -70,11 +71,15 @@ class GuestProcess(ChildProcess):
         directory: A directory that has the code. It is deleted with the child.
         environment: The virtual environment.
         variables: The environment variables that limit its threads and GPUs.
+        capture: Reads its output, if that is relayed.
     """
 
     max_import_s = MAX_IMPORT_S
 
-    def __init__(self, directory: Path, environment: Environment, variables: Mapping[str, str]) -> None:
+    def __init__(
+        self, directory: Path, environment: Environment, variables: Mapping[str, str], capture: RelayCapture | None
+    ) -> None:
+        self.capture: Final = capture
         self._own_directory: Final = directory
         self._inputs: set[str] = set()
         self._files, interpreter, scratch = self._lay_out(environment)
@@ -86,7 +91,7 @@ class GuestProcess(ChildProcess):
             "USER": "swarm",
             **variables,
         }
-        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=Output(None))
+        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=capture or Output(None))
 
     def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
         """Return the child's view of its directory, its interpreter, and its scratch directory."""
@@ -149,12 +154,17 @@ class SandboxedProcess(GuestProcess):
     max_processes = MAX_PROCESSES
 
     def __init__(
-        self, sandbox: Sandbox, directory: Path, environment: Environment, variables: Mapping[str, str]
+        self,
+        sandbox: Sandbox,
+        directory: Path,
+        environment: Environment,
+        variables: Mapping[str, str],
+        capture: RelayCapture | None,
     ) -> None:
         self._sandbox: Final = sandbox
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
-        super().__init__(directory, environment, variables)
+        super().__init__(directory, environment, variables, capture)
 
     def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
         runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())

@@ -1,6 +1,7 @@
 """The API for calls that bring their code."""
 
 import asyncio
+import base64
 import hashlib
 import json
 
@@ -8,7 +9,9 @@ import pytest
 from eth_account import Account
 from msgspec.structs import replace
 
+from rendezvous.api.live_output import MAX_JOB_BYTES
 from rendezvous.api.requester.calls import MAX_BUNDLES
+from rendezvous.api.worker.call_output import MAX_BLOCKS_PER_TASK
 from rendezvous.cli import run
 from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.policy.alarms import MAX_EXECUTOR_ERRORS
@@ -16,6 +19,7 @@ from swarm.client import Client
 from swarm.content.calls import CODE_KIND
 from swarm.content.cid import raw_cid
 from swarm.wire import BINARY_VALUES, KindSupport
+from swarm.wire.workers import Resources
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_call_checks import run as run_call
 from tests.rendezvous.api_harness import HELLO, running_api
@@ -85,7 +89,7 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
     async with running_api(tmp_path) as api:
         carol = await add_sender(api, "carol")
         dave = await api.requester("dave")
-        await join(api, "any", labels=("gpu",))
+        await join(api, "any", labels=("gpu",), resources=Resources(4))
         await join(api, "friend", labels=("code-from:carol", "gpu", "a,b &c"))
         await join(api, "own", kinds={"fn.words.count": "2"}, labels=("code-from:carol",))
 
@@ -93,11 +97,11 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
             with Client(api.url, caller.key) as client:
                 return await asyncio.to_thread(client.kind_support, kind, **conditions)
 
-        assert await ask(carol) == KindSupport(workers=2, outdated=0, may_send_code=True)
-        assert await ask(dave) == KindSupport(workers=1, outdated=0, may_send_code=False)
+        assert await ask(carol) == KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 1))
+        assert await ask(dave) == KindSupport(workers=1, outdated=0, may_send_code=False, cores=(4,))
         assert (await ask(carol, labels=["gpu", "a,b &c"])).workers == 1
         assert (await ask(carol, trusted=True)).workers == 0
-        assert await ask(dave, "fn.words.count", version="2") == KindSupport(workers=1, outdated=1)
+        assert await ask(dave, "fn.words.count", version="2") == KindSupport(workers=1, outdated=1, cores=(1,))
         assert await ask(carol, "fn.words.count", version="1") == KindSupport(workers=0, outdated=0, may_send_code=True)
         assert (await carol.get("/v1/kinds/fn.code?" + "&".join(["label=a"] * 100))).code == "bad_request"
 
@@ -168,3 +172,49 @@ async def test_summary_lists_a_bounded_number_of_bundles(tmp_path):
         summary = (await carol.get(f"/v1/jobs/{job}/calls")).data
         assert summary["bundles"] == cids[:0:-1]
         assert summary["omissions"] == ["Only the latest 10 versions of the code are listed."]
+
+
+async def submit_calls(caller, count, **fields):
+    specs = [{"function": "words.count", "number": n, "arguments": "", **fields} for n in range(count)]
+    return (await caller.post("/v1/tasks", {"tasks": [{**CALL, "spec": spec} for spec in specs]})).data["job"]
+
+
+async def test_max_per_worker_leaves_calls_to_other_workers_and_room_for_other_jobs(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        first = await submit_calls(carol, 9, max_per_worker=2)
+        second = await submit_calls(carol, 9, max_per_worker=1)
+        for name in ("alice", "bob"):
+            worker = await join(api, name)
+            grants = (await worker.poll(want=8))["grants"]
+            assert sorted(grant["task"]["job"] for grant in grants) == sorted([first, first, second])
+
+
+async def test_output_is_bounded_and_passes_only_from_the_assignee_to_the_owner(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        dave = await api.requester("dave")
+        live = f"/v1/jobs/{await submit_calls(carol, 1, relays_output=True)}/live-output"
+        alice = await join(api, "alice")
+        bob = await join(api, "bob")
+        (grant,) = (await alice.poll(want=1))["grants"]
+        path = f"/v1/tasks/{grant['task']['id']}"
+        body = {"pieces": [{"channel": 1, "offset": 0, "data": base64.b64encode(bytes(60_000)).decode()}]}
+
+        async def send():
+            return (await alice.post(f"{path}/live-output", body)).data["is_accepted"]
+
+        assert (await dave.post(live)).code == "not_found"
+        assert not await send()
+        await carol.post(live)
+        assert (await bob.post(f"{path}/live-output", body)).code == "invalid_assignee"
+        accepted = sum([await send() for _ in range(12)])
+        assert accepted == MAX_JOB_BYTES // 60_000
+        assert (await carol.post(live)).data["tasks"] == {grant["task"]["id"]: body["pieces"] * accepted}
+        assert await send()
+
+        assert (await bob.post(f"{path}/output", b"0")).code == "invalid_assignee"
+        statuses = [(await alice.post(f"{path}/output", b"%d" % n)).status for n in range(MAX_BLOCKS_PER_TASK + 1)]
+        assert statuses == [200] * MAX_BLOCKS_PER_TASK + [400]
+        assert (await carol.get(f"{path}/output/{raw_cid(b'0')}")).status == 200
+        assert (await dave.get(f"{path}/output/{raw_cid(b'0')}")).code == "not_found"

@@ -1,0 +1,155 @@
+"""The forwarding of log records from a call to its caller's handlers.
+
+Each logger that has handlers in the caller gets one forwarding handler in the child. Propagation, ``basicConfig`` and
+the handler of last resort therefore behave as after a fork.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from swarm.content.transcripts import LOG_VARIABLE
+from swarm.errors import MalformedInput
+from swarm.formatting.terminal import escape_output, is_terminal
+
+__all__: list[str] = []
+
+_ROOT: Final = ""
+#: The fields of a record that the caller sets itself.
+_OWN_FIELDS: Final = frozenset({"args", "exc_info", "relativeCreated", *dir(logging.LogRecord)})
+#: The description that was last applied to each logger of this process.
+_applied: Final[dict[str, object]] = {}
+
+
+class _Fields(msgspec.Struct):
+    """The fields on whose types handlers rely."""
+
+    name: str
+    msg: str
+    levelno: int
+    created: float
+    exc_text: str | None
+    stack_info: str | None
+
+
+def describe_logging() -> dict[str, Any]:
+    """Return this process's configuration as plain values, for ``forward_logging``."""
+    loggers = {}
+    for name in (_ROOT, *logging.root.manager.loggerDict):
+        if (logger := _find_logger(name)) is None:
+            continue
+        handlers = [handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)]
+        if name == _ROOT or handlers or logger.level or logger.disabled or not logger.propagate:
+            loggers[name] = {
+                "level": int(logger.level),
+                "propagate": bool(logger.propagate),
+                "disabled": bool(logger.disabled),
+                "handlers": list(map(_name_handler, handlers)),
+                "handler_level": min((int(handler.level) for handler in handlers), default=0),
+            }
+    return {"disable": int(logging.root.manager.disable), "loggers": loggers}
+
+
+def forward_logging(description: Mapping[str, Any]) -> None:
+    """Give this child its caller's levels and handlers. This does nothing unless its output is relayed."""
+    if LOG_VARIABLE not in os.environ:
+        return
+    logging.disable(description["disable"])
+    for name, settings in description["loggers"].items():
+        logger = logging.getLogger(name)
+        is_new = _applied.get(name) != settings
+        _applied[name] = settings
+        if is_new or name != _ROOT:  # imports set the levels of their own loggers, and initializers that of the root
+            logger.setLevel(settings["level"])
+        logger.propagate = settings["propagate"]
+        logger.disabled = settings["disabled"]
+        if settings["handlers"] and (is_new or not any(isinstance(one, _Forwarder) for one in logger.handlers)):
+            logger.handlers = [_Forwarder(name, settings["handlers"], settings["handler_level"])]
+
+
+class _Forwarder(logging.Handler):
+    """The substitute for the handlers that one logger has in the caller."""
+
+    def __init__(self, logger: str, replaced: list[str], level: int) -> None:
+        super().__init__(level)
+        self._logger: Final = logger
+        self._replaced: Final = replaced
+        self._descriptor: Final = int(os.environ[LOG_VARIABLE])
+
+    def emit(self, record: logging.LogRecord) -> None:
+        # A later import may have created the caller's handlers here too. They follow this one in the list.
+        handlers = logging.getLogger(self._logger).handlers
+        handlers[:] = [handler for handler in handlers if _name_handler(handler) not in self._replaced]
+        try:
+            line = self._encode(record)
+            while line:
+                line = line[os.write(self._descriptor, line) :]
+            os.read(self._descriptor, 1)  # this keeps the order of records and printed lines
+        except Exception:  # noqa: BLE001 -- as in every handler, a bad record must not fail the program
+            self.handleError(record)
+
+    def _encode(self, record: logging.LogRecord) -> bytes:
+        fields = {name: _make_plain(value) for name, value in vars(record).items() if name not in _OWN_FIELDS}
+        fields["msg"] = record.getMessage()
+        if record.exc_info and not record.exc_text:
+            fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
+        is_filtered = bool(logging.getLogger(record.name).filters)
+        return json.dumps([self._logger, is_filtered, fields]).encode() + b"\n"
+
+
+def emit_record(line: bytes, selects: Callable[[bool], bool]) -> None:
+    """Pass a worker's record to this process's handlers, or raise ``MalformedInput``.
+
+    ``selects`` is told whether a handler writes to a terminal, and returns whether it gets the record.
+    """
+    try:
+        name, is_filtered, fields = json.loads(line)
+        origin = _find_logger(msgspec.convert(fields, _Fields).name)
+        logger = _find_logger(name)
+    except (ValueError, TypeError, RecursionError, msgspec.ValidationError) as exc:
+        raise MalformedInput("a log record is invalid") from exc
+    record = logging.makeLogRecord({key: value for key, value in fields.items() if key not in _OWN_FIELDS})
+    if logger is None or not (is_filtered or origin is None or origin.filter(record)):
+        return
+    for handler in logger.handlers:
+        is_shown = _writes_to_terminal(handler)
+        if record.levelno >= handler.level and selects(is_shown):
+            handler.handle(_escape_record(record) if is_shown else record)
+
+
+def _escape_record(record: logging.LogRecord) -> logging.LogRecord:
+    texts = {name: escape_output(value) for name, value in vars(record).items() if isinstance(value, str)}
+    return logging.makeLogRecord(vars(record) | texts)
+
+
+def _writes_to_terminal(handler: logging.Handler) -> bool:
+    console = getattr(handler, "console", None)  # Rich's handler has no stream
+    return is_terminal(getattr(handler, "stream", None) or getattr(console, "file", None))
+
+
+def _find_logger(name: str) -> logging.Logger | None:
+    """Return a logger without creating it, because a worker may send any name."""
+    if name in (_ROOT, logging.root.name):
+        return logging.root
+    logger = logging.root.manager.loggerDict.get(name)
+    return logger if isinstance(logger, logging.Logger) else None
+
+
+def _name_handler(handler: logging.Handler) -> str:
+    return f"{type(handler).__name__} {os.path.basename(getattr(handler, 'baseFilename', ''))}"
+
+
+def _make_plain(value: object) -> object:
+    """Return a value if JSON preserves it, and otherwise its text."""
+    if value is None or isinstance(value, str | int | float):
+        return value
+    try:
+        return value if json.loads(json.dumps(value)) == value else str(value)
+    except (TypeError, ValueError):
+        return str(value)
