@@ -15,17 +15,19 @@ find_moved_modules()
 if TYPE_CHECKING:
     from swarm.content.serialization.files import File
     from swarm.crawling import acrawl, crawl
+    from swarm.dropin.executor import ProcessPoolExecutor
     from swarm.errors import TaskError
     from swarm.functions.definitions import task
     from swarm.pool.executor import Pool
     from swarm.pool.futures import CallFuture
 
-__all__ = ["CallFuture", "File", "Pool", "TaskError", "__version__", "acrawl", "crawl", "task"]
+__all__ = ["CallFuture", "File", "Pool", "ProcessPoolExecutor", "TaskError", "__version__", "acrawl", "crawl", "task"]
 
 _MODULES = {
     "CallFuture": "swarm.pool.futures",
     "File": "swarm.content.serialization.files",
     "Pool": "swarm.pool.executor",
+    "ProcessPoolExecutor": "swarm.dropin.executor",
     "TaskError": "swarm.errors",
     "acrawl": "swarm.crawling",
     "crawl": "swarm.crawling",
@@ -37,4 +39,6 @@ def __getattr__(name: str) -> Any:
     """Import the public names lazily, so that the command-line programs start faster."""
     if name in _MODULES:
         return getattr(import_module(_MODULES[name]), name)
+    if name == "multiprocessing":
+        return import_module("swarm.multiprocessing")
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

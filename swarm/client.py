@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
-import attrs
-
 from swarm.api.address import split_key_id
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, measure_result, prefetch, split_results
@@ -28,7 +26,7 @@ from swarm.api.following import WAIT_S, Follower
 from swarm.api.job_polling import poll_job
 from swarm.api.joins import join_batches
 from swarm.api.open_jobs import OpenJobCalls
-from swarm.api.results import MAX_CONTENT_BYTES, Result
+from swarm.api.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.api.schedules import ScheduleCalls
 from swarm.api.submissions import chunks, common_fields, new_job_fields
 from swarm.content import walk
@@ -66,25 +64,6 @@ __all__ = ["MAX_CONTENT_BYTES", "Client", "Page", "Receipt", "Result"]
 
 #: Long enough for a root to restart and recover, which takes a few seconds.
 PATIENCE_S: Final = 60.0
-
-
-@attrs.frozen(kw_only=True)
-class Receipt:
-    """The outcome of a submission.
-
-    Attributes:
-        job: The job ID.
-        created: The number of new tasks.
-        duplicates: The number of tasks that already existed.
-        warnings: Warnings from the root, for example that no online worker supports the task kind.
-        tasks: The task IDs in submission order. A duplicate has the ID of the existing task.
-    """
-
-    job: JobId
-    created: int
-    duplicates: int
-    warnings: tuple[str, ...] = ()
-    tasks: tuple[TaskId, ...] = ()
 
 
 class Client(ScheduleCalls, OpenJobCalls):

@@ -29,9 +29,9 @@ from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 from swarm.errors import MalformedInput
 from swarm.jobs.runner import list_job_options, open_run
 from swarm.model import DISCARDED, Reason
-from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.web.own_request import read_options
 from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions, Submission
+from swarm.wire.base import EXPOSURE_WARNING
 
 __all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 

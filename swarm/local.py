@@ -35,8 +35,8 @@ from swarm.process.idle import close_idle
 from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.web.agent import trusted_cas
-from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import JobView, NewTask
+from swarm.wire.base import EXPOSURE_WARNING
 
 __all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
 

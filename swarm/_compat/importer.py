@@ -66,7 +66,7 @@ class _Finder:
     ) -> ModuleSpec | None:
         loader: Any
         if fullname in self._moved:
-            loader = _MovedLoader(self._moved[fullname])
+            loader = MovedLoader(self._moved[fullname])
             return ModuleSpec(fullname, loader)
         if fullname not in self._aliases and fullname not in self._former_members:
             return None
@@ -76,12 +76,12 @@ class _Finder:
                 spec.loader = loader
                 return spec
         if fullname in self._former_members:
-            loader = _MovedLoader(self._former_members[fullname])
+            loader = MovedLoader(self._former_members[fullname])
             return ModuleSpec(fullname, loader)
         return None
 
 
-class _MovedLoader:
+class MovedLoader:
     """A loader that substitutes a module's successor."""
 
     def __init__(self, successor: str) -> None:

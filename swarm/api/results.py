@@ -18,7 +18,7 @@ from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOu
 from swarm.content.serialization.records import is_binary
 from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
-from swarm.model import DISCARDED, DUPLICATE, Cid, Status, TaskId
+from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
 __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
@@ -85,6 +85,25 @@ class Result:
     def subject(self) -> str:
         """The task's first URL or, if it has none, a name such as ``call 3``."""
         return name_result(self.task, self.urls, self.meta)
+
+
+@attrs.frozen(kw_only=True)
+class Receipt:
+    """The outcome of a submission.
+
+    Attributes:
+        job: The job ID.
+        created: The number of new tasks.
+        duplicates: The number of tasks that already existed.
+        warnings: Warnings from the root, for example that no online worker supports the task kind.
+        tasks: The task IDs in submission order. A duplicate has the ID of the existing task.
+    """
+
+    job: JobId
+    created: int
+    duplicates: int
+    warnings: tuple[str, ...] = ()
+    tasks: tuple[TaskId, ...] = ()
 
 
 def list_pages(result: Result) -> Sequence[UrlOutcome]:

@@ -14,6 +14,7 @@ __all__ = ["COMMANDS", "cli", "main"]
 
 #: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {
+    "python": "swarm.cli.jobs.python:python",
     "try": "swarm.cli.crawling.try_pages:try_pages",
     "crawl": "swarm.cli.crawling.crawl:crawl",
     "login": "swarm.cli.network.login:login",
@@ -61,7 +62,7 @@ COMMAND_ALIASES: Final = {"replay": "retry"}
 def cli() -> None:
     """Run Python functions and web crawls on a peer-to-peer task swarm.
 
-    To run a function, decorate it with @swarm.task and call it through swarm.Pool.
+    To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'.
 
     To crawl a site, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with the same
     arguments.

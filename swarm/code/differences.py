@@ -20,15 +20,18 @@ from typing import Final, NamedTuple
 from swarm.code.packing import Project
 from swarm.code.selection import show_path
 from swarm.code.usage import OWN_DISTRIBUTION, find_distribution
-from swarm.content.environment import HOME, TEMPORARY, Kind, stamp_variable
+from swarm.content.environment import (
+    HOME,
+    MACHINE_VARIABLES,
+    TEMPORARY,
+    Kind,
+    stamp_variable,
+)
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
-from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
 
 __all__: list[str] = []
 
-#: Workers set their own.
-MACHINE_VARIABLES: Final = frozenset({"HOME", "PATH", "PWD", "TMPDIR", GPU_VARIABLE, *THREAD_VARIABLES})
 #: The number of directory entries that are compared with one pattern.
 _MAX_ENTRIES: Final = 10_000
 _MAX_MODULE_DEPTH: Final = 10

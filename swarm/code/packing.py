@@ -28,7 +28,7 @@ from swarm.functions.source import iter_running_nodes
 __all__: list[str] = []
 
 #: The names through which Python, argparse and optparse read the command line.
-_ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
+ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 #: A package that was installed from source is sent with its data files if it is no larger than this.
 _MAX_WHOLE_BYTES: Final = MAX_BUNDLE_BYTES // 5
 
@@ -77,8 +77,10 @@ class Project:
             target.write_bytes(content)
 
 
-def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> Project:
-    """Select the files and packages that some functions need. The first function's module declares the packages.
+def collect_project(locations: Sequence[Location], included: Sequence[Path], script: Path | None = None) -> Project:
+    """Select the files and packages that some functions need.
+
+    The first function's module declares the packages, unless there is a ``script``. That is not sent.
 
     Raises:
         ConfigurationError: The code cannot be sent.
@@ -89,7 +91,7 @@ def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> 
         modules = _select_modules(locations, included, selection)
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())
-        file = own[locations[0].module].file if locations[0].module in own else None
+        file = script or next((own[one.module].file for one in locations[:1] if one.module in own), None)
         dependencies = collect_dependencies(file, imported, ())
         for distribution in dependencies.as_files:
             selection.add_distribution(distribution)
@@ -97,7 +99,7 @@ def collect_project(locations: Sequence[Location], included: Sequence[Path]) -> 
     return Project(
         files=selection.files,
         contents={path: _read_file(file) for path, file in selection.files.items()},
-        roots=tuple(_list_roots(own.values())),
+        roots=(*([script.parent] if script else []), *_list_roots(own.values())),
         dependencies=dependencies,
         argv=tuple(sys.argv) if _reads_command_line(own.values(), locations) else (),
         warnings=tuple(selection.list_warnings()),
@@ -119,7 +121,7 @@ def _select_modules(locations: Sequence[Location], included: Sequence[Path], sel
                 others += resolve_import(name)
     if others:
         modules = list_modules(locations, others)
-    required = {location.module for location in locations}
+    required = {location.module for location in locations if location.name}
     for module in modules.values():
         if module.distribution is None:
             selection.add_module(module, is_required=module.name in required)
@@ -156,7 +158,7 @@ def _list_distributions(modules: Iterable[Module]) -> frozenset[Distribution]:
 def _reads_command_line(modules: Iterable[Module], locations: Sequence[Location]) -> bool:
     functions = {location.name.partition(".")[0] for location in locations}
     nodes = iter_running_nodes(map(Module.parse, modules), functions)
-    return any((getattr(node, "id", None) or getattr(node, "attr", None)) in _ARGUMENT_READERS for node in nodes)
+    return any((getattr(node, "id", None) or getattr(node, "attr", None)) in ARGUMENT_READERS for node in nodes)
 
 
 def _name_module(path: Path, file: Path) -> Module:

@@ -5,17 +5,19 @@ from __future__ import annotations
 import contextlib
 import email
 import functools
+import http.client
 import io
 import re
+import ssl
 import sys
 import tempfile
+import urllib.request
 import zipfile
 import zlib
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-import httpx
 import msgspec
 from packaging.markers import Marker
 from packaging.tags import Tag, parse_tag, sys_tags
@@ -33,6 +35,7 @@ LINUX: Final = {"sys_platform": "linux", "platform_system": "Linux"}
 #: Enough for the list of files and the metadata of most wheels.
 _TAIL_BYTES: Final = 256 * 1024
 _TIMEOUT_S: Final = 15.0
+_get_tls_context: Final = functools.cache(ssl.create_default_context)
 
 
 class Wheel(msgspec.Struct, frozen=True):
@@ -142,10 +145,9 @@ def _read_installed(distribution: Distribution) -> _Contents:
 
 def _read_wheel(wheel: Wheel, indexes: Indexes) -> _Contents:
     """Read the end of a wheel. If its index needs a login or serves no ranges, have uv download all of it."""
-    with contextlib.suppress(httpx.HTTPError, OSError, ValueError, zipfile.BadZipFile):
+    with contextlib.suppress(http.client.HTTPException, OSError, ValueError, zipfile.BadZipFile):
         if wheel.url.startswith("http"):
-            with httpx.Client(timeout=_TIMEOUT_S, follow_redirects=True) as client:
-                return _read_archive(zipfile.ZipFile(_RemoteFile(client, wheel.url)))
+            return _read_archive(zipfile.ZipFile(_RemoteFile(wheel.url)))
     with tempfile.TemporaryDirectory() as target:
         options = ("--no-deps", "--no-build", f"--python={sys.executable}", f"--target={target}")
         indexes.run(["pip", "install", wheel.url, *options])
@@ -167,10 +169,10 @@ def _read_archive(archive: zipfile.ZipFile) -> _Contents:
 class _RemoteFile(io.RawIOBase):
     """A file that is read with HTTP range requests."""
 
-    def __init__(self, client: httpx.Client, url: str) -> None:
-        self._client = client
+    def __init__(self, url: str) -> None:
         self._url = url
-        self._size_bytes = int(client.head(url).raise_for_status().headers.get("Content-Length", ""))
+        self._size_bytes = 0
+        self._fetch(0, 1)
         self._position = 0
         self._tail_start = max(0, self._size_bytes - _TAIL_BYTES)
         self._tail = self._fetch(self._tail_start, self._size_bytes)
@@ -187,7 +189,10 @@ class _RemoteFile(io.RawIOBase):
         return self._tail[start - self._tail_start : self._position - self._tail_start]
 
     def _fetch(self, start: int, end: int) -> bytes:
-        with self._client.stream("GET", self._url, headers={"Range": f"bytes={start}-{end - 1}"}) as response:
-            if response.status_code != httpx.codes.PARTIAL_CONTENT:
+        """Return a range, and learn the file's size."""
+        request = urllib.request.Request(self._url, headers={"Range": f"bytes={start}-{end - 1}"})  # noqa: S310 -- HTTP
+        with urllib.request.urlopen(request, timeout=_TIMEOUT_S, context=_get_tls_context()) as response:  # noqa: S310
+            if response.status != http.HTTPStatus.PARTIAL_CONTENT:
                 raise OSError("the index serves no ranges")
-            return response.read()
+            self._size_bytes = int(response.headers.get("Content-Range", "").rpartition("/")[2])
+            return bytes(response.read())

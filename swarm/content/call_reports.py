@@ -18,6 +18,8 @@ __all__: list[str] = []
 
 #: The limit on a chain of causes, which may also be circular.
 MAX_DEPTH: Final = 5
+#: The failure reason for an input that does not fit on a worker.
+INPUT_TOO_LARGE: Final = "input_too_large"
 
 
 class Undone(enum.StrEnum):

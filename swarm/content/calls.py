@@ -80,6 +80,8 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     python: PythonVersion | None = None
     #: No other version will do. The task must also require that version's label, which older workers lack.
     needs_python: bool = False
+    #: The value of ``PYTHONHASHSEED``. By default, each process has its own.
+    hash_seed: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -122,6 +124,12 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     relays_output: bool = False
     #: The root lets one worker hold at most this many of the job's calls that have such a limit.
     max_per_worker: Annotated[int, msgspec.Meta(ge=1)] | None = None
+
+    @property
+    def entry(self) -> str:
+        """The function that a child calls. For a drop-in, it is a wrapper, and ``function`` is only shown."""
+        origin = self.local or self.code
+        return self.function if origin is None else f"{origin.location.module}.{origin.location.name}"
 
     @property
     def is_task(self) -> bool:

@@ -25,6 +25,20 @@ MAX_NAME_CHARS: Final = 500
 HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
 
+GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
+#: Each of these libraries otherwise starts a thread for every core of the machine, in every process.
+THREAD_VARIABLES: Final = (
+    "OMP_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "RAYON_NUM_THREADS",
+    "POLARS_MAX_THREADS",
+)
+#: Workers set their own.
+MACHINE_VARIABLES: Final = frozenset({"HOME", "PATH", "PWD", "TMPDIR", GPU_VARIABLE, *THREAD_VARIABLES})
+
 PythonVersion = Annotated[str, Meta(pattern=r"\A\d\.\d{1,2}\Z")]
 
 

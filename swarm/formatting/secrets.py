@@ -71,6 +71,14 @@ def mask_secrets(line: str) -> str:
     return line
 
 
+def is_secret_variable(name: str, value: str) -> bool:
+    """Return whether an environment variable holds a secret, rather than a path or the name of a desktop session."""
+    if name.endswith(("_SESSION", "_SESSION_ID")) or (value.startswith("/") and os.path.exists(value)):
+        return False
+    is_named = is_sensitive_name(name) or not {"PASSWORD", "SECRET"}.isdisjoint(name.upper().split("_"))
+    return is_named or find_secret(value) is not None or ACCESS_TOKEN.search(value) is not None
+
+
 def has_private_key(data: bytes) -> bool:
     return any(pattern.search(data) for pattern in _PRIVATE_KEYS)
 

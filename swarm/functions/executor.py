@@ -129,7 +129,7 @@ class FunctionExecutor:
         request = msgspec.structs.replace(initializer.request, is_initializer=True)
         response, _ = await _exchange(child, request, initializer.body, timeout_s)
         if response.reason is not None:
-            detail = f"the initializer {request.function}() failed with {response.detail}"
+            detail = f"the initializer {initializer.call.function}() failed with {response.detail}"
             report = encode_report(response.error, child.take_output(), environment=response.environment)
             raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=initializer.call.local is None, report=report)
 
@@ -213,7 +213,7 @@ class LocalExecutor(FunctionExecutor):
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert call.local is not None  # noqa: S101 -- checked above
-        if call.function not in child.versions:
+        if call.entry not in child.versions:
             await load_function(child, call, Setup(locations=(call.local.location,)))
 
 
@@ -238,7 +238,7 @@ async def load_function(child: ChildProcess, call: Call, setup: Setup) -> None:
         await child.aclose()
         raise fail(f"a process {child.describe_exit()} while it started", output) from None
     origin = call.local or call.code
-    if origin is not None and child.versions[call.function] not in (origin.version, UNKNOWN_VERSION, None):
+    if origin is not None and child.versions[call.entry] not in (origin.version, UNKNOWN_VERSION, None):
         detail = f"the file of {call.function}() has changed since the program imported it"
         raise fail(detail, "after an edit, reload the module and create a new pool")
 
@@ -284,7 +284,7 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack) -> _Prepare
     else:
         body = call.arguments.encode()
     request = Request(
-        function=call.function,
+        function=call.entry,
         arguments_path=arguments_path,
         files=tuple(files),
         encoding=_choose_encoding(call),

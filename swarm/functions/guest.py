@@ -11,10 +11,12 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Executor
+from importlib.machinery import ModuleSpec
 from pathlib import Path, PurePath
 from typing import Any, Final, NoReturn
 
 import swarm
+from swarm._compat.importer import MovedLoader
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
@@ -24,6 +26,11 @@ CODE_DIRECTORY: Final = "code"
 #: The program's command line, which a bundle has only if its code reads that.
 ARGUMENTS_FILE: Final = "arguments.json"
 _MAX_CAUSES: Final = 10
+_STANDARD_MODULES: Final = {
+    "swarm.dropin.executor": "concurrent.futures",
+    "swarm.multiprocessing": "multiprocessing",
+    "swarm.joblib": "swarm.dropin",
+}
 
 
 class _Pool(Executor):
@@ -38,6 +45,13 @@ class _Pool(Executor):
     put = submit
 
 
+class _StandardPools:
+    """An import hook that gives the standard pools in place of the drop-ins, so that they stay on this worker."""
+
+    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
+        return ModuleSpec(name, MovedLoader(_STANDARD_MODULES[name])) if name in _STANDARD_MODULES else None  # type: ignore[arg-type]
+
+
 def enter_bundle(directory: Path) -> None:
     """Make this process look like the program that has sent a bundle."""
     os.chdir(directory / CODE_DIRECTORY)
@@ -46,6 +60,7 @@ def enter_bundle(directory: Path) -> None:
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
     # A script imports these for its main block. The sandbox does not have the packages that they need.
     vars(swarm).update(Pool=_Pool, crawl=_refuse, acrawl=_refuse)
+    sys.meta_path.insert(0, _StandardPools())
 
 
 def add_remedy(error: BaseException) -> None:

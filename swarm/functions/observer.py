@@ -139,7 +139,9 @@ class Observer:
         self._new.append((kind, name))
 
     def _is_own(self, frame: FrameType | None) -> bool:
-        return frame is not None and frame.f_code.co_filename.startswith(self._code)
+        return frame is not None and (
+            frame.f_code.co_filename.startswith(self._code) or get_package(frame) == "__main__"
+        )
 
     def _shorten(self, path: str) -> str:
         """Return the form of an absolute path in a report."""

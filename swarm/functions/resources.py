@@ -7,28 +7,16 @@ import os
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
-from typing import Final
 
 import attrs
 import trio
 
+from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.process.platform import count_cores, read_memory_limit
 from swarm.wire import MAX_SLOTS
 from swarm.wire.workers import NO_RESOURCES, Resources
 
 __all__: list[str] = []
-
-GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
-#: Each of these libraries otherwise starts a thread for every core of the machine, in every process.
-THREAD_VARIABLES: Final = (
-    "OMP_NUM_THREADS",
-    "OPENBLAS_NUM_THREADS",
-    "MKL_NUM_THREADS",
-    "VECLIB_MAXIMUM_THREADS",
-    "NUMEXPR_NUM_THREADS",
-    "RAYON_NUM_THREADS",
-    "POLARS_MAX_THREADS",
-)
 
 
 @attrs.frozen(kw_only=True)

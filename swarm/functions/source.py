@@ -45,7 +45,7 @@ def iter_imported_nodes(node: ast.AST) -> Iterator[ast.AST]:
     while pending:
         node = pending.pop()
         yield node
-        if isinstance(node, ast.If) and (_is_main_guard(node) or ast.unparse(node.test).endswith("TYPE_CHECKING")):
+        if isinstance(node, ast.If) and (is_main_guard(node) or ast.unparse(node.test).endswith("TYPE_CHECKING")):
             pending += node.orelse
         else:
             pending += ast.iter_child_nodes(node)
@@ -92,8 +92,8 @@ def list_guarded_globals(function: Callable[..., Any]) -> list[str]:
         statements = ast.parse("".join(inspect.findsource(function)[0])).body
     except (OSError, SyntaxError, TypeError):  # it may be built in
         return []
-    guarded = _list_assigned(part for statement in statements if _is_main_guard(statement) for part in statement.body)
-    imported = _list_assigned(statement for statement in statements if not _is_main_guard(statement))
+    guarded = list_assigned(part for statement in statements if is_main_guard(statement) for part in statement.body)
+    imported = list_assigned(statement for statement in statements if not is_main_guard(statement))
     return sorted(guarded & imported & _list_read(function.__code__, function.__globals__))
 
 
@@ -102,22 +102,22 @@ def _digest_module(lines: tuple[str, ...]) -> str:
     """Return a digest of the code that a worker runs when it imports a module. Trailing spaces are ignored."""
     kept = [line.rstrip() for line in lines]
     for statement in reversed(ast.parse("".join(lines)).body):
-        if _is_main_guard(statement):
+        if is_main_guard(statement):
             del kept[statement.lineno - 1 : statement.body[-1].end_lineno]
     return hashlib.sha256("\n".join(kept).strip().encode()).hexdigest()[:12]
 
 
-def _is_main_guard(statement: ast.stmt) -> TypeGuard[ast.If]:
+def is_main_guard(statement: ast.stmt) -> TypeGuard[ast.If]:
     return isinstance(statement, ast.If) and ast.unparse(statement.test) == "__name__ == '__main__'"
 
 
-def _list_assigned(nodes: Iterable[ast.AST]) -> set[str]:
+def list_assigned(nodes: Iterable[ast.AST]) -> set[str]:
     names = set()
     for node in nodes:
         if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
             names.add(node.id)
         elif not isinstance(node, _SCOPES):
-            names |= _list_assigned(ast.iter_child_nodes(node))
+            names |= list_assigned(ast.iter_child_nodes(node))
     return names
 
 

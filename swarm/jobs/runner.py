@@ -8,17 +8,20 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import attrs
 
-from swarm.client import Client, Receipt, Result
+from swarm.api.results import Receipt, Result
 from swarm.errors import SwarmError
 from swarm.jobs.locks import hold_lock
 from swarm.model import JobId
 from swarm.net.interruption import Interruption, ThreadGroup, interrupted_by
-from swarm.web.exposure import EXPOSURE_WARNING
 from swarm.wire import Submission
+from swarm.wire.base import EXPOSURE_WARNING
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 
@@ -141,7 +144,7 @@ def open_run(
             run.closed.set()
             if resume is not None and run.is_finished:
                 resume.delete()
-            elif resume is None and not (run.is_finished or detach) and not _cancel(client, run.job):
+            elif resume is None and not (run.is_finished or detach) and not cancel_job(client, run.job):
                 warn(f"job {run.job} may still be running; to cancel it: swarm cancel {run.job}")
 
 
@@ -186,7 +189,7 @@ def _ensure_token(path: Path) -> str:
     return token
 
 
-def _cancel(client: Client, job: JobId) -> bool:
+def cancel_job(client: Client, job: JobId) -> bool:
     """Cancel a job, and return whether the root confirmed it in time. The client alone would retry for a minute."""
 
     def cancel() -> bool:

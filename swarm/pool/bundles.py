@@ -15,11 +15,11 @@ from typing import Final
 import msgspec
 from cachetools import LRUCache
 
-from swarm.client import Result
+from swarm.api.results import Result
 from swarm.code.differences import Difference, find_differences, find_packages
 from swarm.code.indexes import get_cache_file, write_cache_file
 from swarm.code.packing import Project
-from swarm.content.call_reports import decode_report
+from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Observation
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError
@@ -28,7 +28,6 @@ from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, list_installed
 from swarm.model import Reason, Status
 from swarm.pool.notices import Notices
-from swarm.protocol.inputs import INPUT_TOO_LARGE
 
 __all__: list[str] = []
 
@@ -55,7 +54,7 @@ class Bundle:
     """
 
     def __init__(self, function: str, project: Project, upload: Callable[[Path], ContentRef], notices: Notices) -> None:
-        self._function: Final = function
+        self._function = function
         self._project: Final = project
         self._upload: Final = upload
         self._notices: Final = notices
@@ -70,15 +69,17 @@ class Bundle:
         self._providers: Final[LRUCache[Observation, list[Distribution]]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or project)
 
-    def review(self, result: Result, used: ContentRef) -> bool:
+    def review(self, result: Result, used: ContentRef, function: str) -> bool:
         """Report how a call's worker differs, and return whether the call should be repeated with ``ref``.
 
         Args:
             result: The finished call.
             used: The version with which it ran.
+            function: Its function. Those of a drop-in share a bundle.
         """
         report = _read_environment(result)
         with self._lock, contextlib.suppress(ApiError, OSError):  # the call then keeps its result
+            self._function = function
             if report is None:
                 return self._review_without_report(result, used)
             self._notices.check_report(self._function, report, self._project.dependencies)
@@ -158,7 +159,7 @@ class Bundle:
         with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
             project.write(Path(directory))
             ref = self._upload(Path(directory))
-        if not self._packages:
+        if not self._packages and (project.files or project.dependencies.names):
             self._notices.add(_describe(project, ref))
         self._packages[ref] = project.dependencies.names
         return ref

@@ -151,8 +151,8 @@ def _define(function: Callable[..., Any]) -> Definition:
     if name is None or (definition is None and not _is_importable(define_plain(function))):
         raise ConfigurationError(
             f"workers cannot import {name or function}, because it is not a function at the top level of a module",
-            hint="lambdas and closures need pickle, which the pool does not use\n"
-            "define a function at the top level, and bind its arguments with functools.partial",
+            hint="for lambdas and closures, use swarm.ProcessPoolExecutor or swarm python\n"
+            "or define a function at the top level, and bind its arguments with functools.partial",
         )
     if definition is None:
         return define_plain(function)

@@ -8,12 +8,11 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from swarm.api.references import match_job
-from swarm.client import Client
 from swarm.content.calls import Call, is_call
 from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
@@ -26,6 +25,9 @@ from swarm.pool.routes import Route
 from swarm.pool.sent_code import SentRoute
 from swarm.pool.swarms import SharedSwarm
 from swarm.wire import TaskView
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 

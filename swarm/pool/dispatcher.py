@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.client import Result
+from swarm.api.results import Result
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
@@ -437,6 +437,7 @@ class Dispatcher:
     def _watch(self, session: Session) -> None:
         while True:
             self._threads.stopped.sleep(CHECK_INTERVAL_S)
+            self._swarm.poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
             if session.watcher.check(self._list_pending()):

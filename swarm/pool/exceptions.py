@@ -16,7 +16,7 @@ from typing import Any, Final
 import attrs
 
 from swarm._compat.stored_text import split_exception
-from swarm.client import Result
+from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report
 from swarm.content.serialization.codec import Codec
 from swarm.errors import MalformedInput, TaskError

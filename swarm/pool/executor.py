@@ -15,10 +15,8 @@ from functools import partial
 from multiprocessing.context import BaseContext
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
-from swarm.api.profile import has_login
-from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.errors import ConfigurationError, TaskError
 from swarm.functions.definitions import define_plain, get_definition, name_module
@@ -30,9 +28,20 @@ from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.mapping import start_map
 from swarm.pool.notices import Notices
-from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, check_not_importing, count_processes, open_session
+from swarm.pool.swarms import (
+    LocalSwarm,
+    Processes,
+    SharedSwarm,
+    check_not_importing,
+    count_processes,
+    get_connections,
+    open_session,
+)
 from swarm.pool.waiting import FIRST_RESPONSE_S, limit_wait, run_before
 from swarm.wire import AcceptedBy
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 
@@ -324,7 +333,7 @@ class Pool(Executor):
             if self._chosen is None:
                 check_not_importing()
                 swarm = SharedSwarm(self._processes, self._client, os.environ)
-                if self._client is None and not has_login(os.environ):
+                if self._client is None and not get_connections().has_login(dict(os.environ)):
                     if self._options.reward_wei:
                         hint = "omit reward, or run: swarm login URL"
                         raise ConfigurationError("the local swarm cannot pay rewards", hint=hint)
@@ -337,7 +346,7 @@ class Pool(Executor):
         if self._dispatcher is not None:
             return self._dispatcher, False
         self._dispatcher = Dispatcher(swarm, partial(open_session, swarm, self._options, self._included, default_name))
-        weakref.finalize(self, _close_in_process, os.getpid(), self._dispatcher.close).atexit = False
+        weakref.finalize(self, close_in_process, os.getpid(), self._dispatcher.close).atexit = False
         return self._dispatcher, True
 
     def _wait_for_connection(self, dispatcher: Dispatcher, timeout_s: float | None) -> None:
@@ -359,7 +368,7 @@ class Pool(Executor):
             return self._collector
 
 
-def _close_in_process(pid: int, close: Callable[[], None]) -> None:
+def close_in_process(pid: int, close: Callable[[], None]) -> None:
     if pid == os.getpid():
         close()
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import collections
 import logging
 import os
-from collections.abc import Container, Iterable
+import textwrap
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -37,17 +38,25 @@ _log = logging.getLogger("swarm.pool")
 
 
 class Notices:
-    """The messages that one pool has logged."""
+    """The messages that one pool has logged. ``remedies`` replace those of ``Pool``."""
 
-    def __init__(self) -> None:
+    def __init__(self, remedies: Mapping[Kind, str] | None = None) -> None:
+        self._remedies: Final = remedies or {}
         self._messages: Final[set[str]] = set()
         self._packages: Final[set[str]] = set()
         self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
 
-    def add(self, message: str) -> None:
-        if message not in self._messages:
-            self._messages.add(message)
+    def add(self, message: str, *, key: str | None = None) -> None:
+        """Log a message, unless it has been logged, or another with the same key."""
+        if (key or message) not in self._messages:
+            self._messages.add(key or message)
             _log.warning("%s", escape_text(message))
+
+    def add_names(self, heading: str, names: Iterable[str]) -> None:
+        """List those of some names that have not been listed under a heading."""
+        if new := [name for name in names if f"{heading} {name}" not in self._messages]:
+            self._messages.update(f"{heading} {name}" for name in new)
+            self.add(textwrap.fill(f"{heading}: {', '.join(new)}", 79, subsequent_indent="  "))
 
     def check_report(self, function: str, report: EnvironmentReport, dependencies: Dependencies) -> None:
         """Warn if a worker has another version of Python, or has left out observations."""
@@ -90,7 +99,7 @@ class Notices:
         for kind, names in new.items():
             action, remedy = _TEXTS[kind]
             ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
-            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
+            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{self._remedies.get(kind, remedy)}")
 
 
 def warn_of_secrets(path: Path) -> None:

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final, Self
 
 import attrs
 
-from swarm.client import Result
+from swarm.api.results import Result
 from swarm.content.call_reports import Report, Undone, decode_report
 from swarm.content.calls import LOCAL_KIND, LocalCall, SentCode, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -71,6 +71,9 @@ class Route:
     code: SentCode | None = None
     #: The labels that workers need beside those of the pool.
     labels: tuple[str, ...] = ()
+    #: See ``Call``.
+    max_per_worker: int | None = None
+    relays_output: bool = False
     #: The modules or globals that workers compare with their own.
     stamps: Stamps | ContentRef | None = None
 
@@ -103,13 +106,13 @@ class Route:
         if result.status is Status.CANCELLED:
             force_cancel(future)
         elif result.status is not Status.COMPLETED:
-            fail(future, self.read_failure(result))
+            self._fail(future, self.read_failure(result))
         else:
             try:
                 value = self._read_value(result, stream)
             except MalformedInput as exc:
                 message = f"the result cannot be read: {escape_line(str(exc))}"
-                fail(future, TaskError(self.name, result.task, UNREADABLE, message))
+                self._fail(future, TaskError(self.name, result.task, UNREADABLE, message))
             else:
                 succeed(future, value)
 
@@ -127,6 +130,9 @@ class Route:
         """Return the heading and the remedy for a list of stamps that differ on a worker."""
         heading = f"Results may differ from this program's, because worker {shorten_address(worker)} has:"
         return heading, "Update that worker, and restart it."
+
+    def _fail(self, future: CallFuture[Any], error: BaseException) -> None:
+        fail(future, error)
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> TaskError:
         builder = ErrorBuilder(function=self.name, codec=self.codec, is_task=self.is_task, escapes_text=escapes_text)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, Self
 import attrs
 import msgspec
 
-from swarm.client import Client, Result
+from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, Location, SentCode, name_kind
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.manifest import ContentRef
@@ -31,6 +31,7 @@ from swarm.pool.routes import InstalledRoute, Route, format_worker_command
 from swarm.wire import MAX_REQUIRED_LABELS
 
 if TYPE_CHECKING:
+    from swarm.client import Client
     from swarm.pool.bundles import Bundle
 
 __all__: list[str] = []
@@ -55,7 +56,11 @@ class SentRoute(Route):
         return attrs.evolve(self, code=msgspec.structs.replace(self.code, bundle=self.bundle.ref))
 
     def review(self, result: Result) -> bool:
-        return self.bundle is not None and self.code is not None and self.bundle.review(result, self.code.bundle)
+        return (
+            self.bundle is not None
+            and self.code is not None
+            and self.bundle.review(result, self.code.bundle, self.name)
+        )
 
     def describe_no_worker(self, _definition: Definition, labels: Sequence[str], _unmet: TaskId | None) -> str:
         command = format_worker_command("--accept-code", labels)

@@ -23,7 +23,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from multiprocessing.context import BaseContext
 from multiprocessing.process import BaseProcess
 from typing import Any, Final, cast
@@ -65,18 +65,26 @@ class Starter:
         initializer: Called in each child that ``context`` starts.
         size: The number of children that run at once.
         exit_timeout_s: The time that an idle child gets to finish its threads and exit handlers.
+        variables: Further environment variables for new interpreters.
 
     Attributes:
         address: The path of the socket.
     """
 
-    def __init__(self, context: BaseContext | None, initializer: Initializer, size: int, exit_timeout_s: float) -> None:
+    def __init__(
+        self,
+        context: BaseContext | None,
+        initializer: Initializer,
+        size: int,
+        exit_timeout_s: float,
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
         self._context = cast(Any, context)  # the stubs lack BaseContext.Process
         self._initializer = initializer
         self._exit_timeout_s = exit_timeout_s
         self._program_pid = os.getpid()
         self._argv = list(sys.argv)
-        self._environment = dict(os.environ)
+        self._environment = {**os.environ, **(variables or {})}
         self._working_directory = os.getcwd()
         self._interrupt_handler = signal.getsignal(signal.SIGINT) or signal.SIG_DFL
         self._directory = tempfile.mkdtemp(prefix="swarm-pool-", dir="/tmp")  # TMPDIR may be too long for a socket

@@ -3,22 +3,19 @@
 from __future__ import annotations
 
 import functools
+import importlib
 import logging
 import math
 import multiprocessing
 import os
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.context import BaseContext
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.api.connection import MAX_RETRY_DELAY_S
-from swarm.api.profile import read_profile, roots_path
-from swarm.client import Client
 from swarm.content.calls import MAIN_NAMES, LocalCall
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.functions.definitions import Definition
@@ -27,7 +24,6 @@ from swarm.functions.modules import IMPORTING_VARIABLE
 from swarm.functions.source import list_guarded_globals
 from swarm.jobs.job_options import JobOptions
 from swarm.jobs.runner import Run, open_run
-from swarm.local import LocalClient, LocalSettings, describe_large_directory, open_local
 from swarm.model import Cid
 from swarm.pool.calls import CallBuilder, Draft
 from swarm.pool.notices import warn_of_secrets
@@ -41,13 +37,26 @@ from swarm.process.idle import Idle, keep_idle, take_idle
 from swarm.process.platform import count_cores
 from swarm.wire import MAX_SLOTS, Submission
 
+if TYPE_CHECKING:
+    from swarm.client import Client
+    from swarm.local import LocalClient
+
 __all__: list[str] = []
 
-#: The time between warnings while the root is unavailable.
-WARNING_INTERVAL_S: Final = 300.0
 _PROCESSES_VARIABLE: Final = "SWARM_PROCESSES"
 
 _log = logging.getLogger("swarm.pool")
+_connections: Any = None
+
+
+def get_connections() -> Any:
+    """Return ``swarm.pool.connections``, or the proxy that has replaced it."""
+    return _connections or importlib.import_module("swarm.pool.connections")
+
+
+def replace_connections(proxy: object) -> None:
+    global _connections  # noqa: PLW0603 -- it is set once, before the program starts
+    _connections = proxy
 
 
 @attrs.frozen(kw_only=True)
@@ -99,7 +108,8 @@ class SharedSwarm:
         if definition.location.module in MAIN_NAMES:
             raise ConfigurationError(
                 f"workers cannot import {definition.location.name}(), because it was not defined in a file",
-                hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py",
+                hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py\n"
+                "or use swarm.ProcessPoolExecutor, which runs a notebook's functions",
             )
         _report_guarded_globals(definition)
         return InstalledRoute.for_function(definition)
@@ -118,7 +128,7 @@ class SharedSwarm:
 
     def connect(self, resources: ExitStack) -> Client:
         """Return the client for a job. Closing ``resources`` releases it."""
-        self._client = self._given_client or resources.enter_context(_PatientClient(self._environment))
+        self._client = self._given_client or resources.enter_context(get_connections().PatientClient(self._environment))
         return self._client
 
     @contextmanager
@@ -127,7 +137,7 @@ class SharedSwarm:
         if self._given_client is not None:
             yield self._given_client
         else:
-            with _PatientClient(self._environment) as client:
+            with get_connections().PatientClient(self._environment) as client:
                 yield client
 
     def stream(self, cid: Cid) -> Iterator[bytes]:
@@ -140,6 +150,9 @@ class SharedSwarm:
 
     def stop_processes(self, *, is_graceful: bool) -> None:
         """End the processes that this program has started for the job."""
+
+    def poll(self) -> None:
+        """Do what is due about once a second while the job runs."""
 
     def interrupt_exit(self) -> None:
         """Keep ``stop_processes`` from waiting for the threads of those processes."""
@@ -166,7 +179,7 @@ class LocalSwarm(SharedSwarm):
         super().__init__(processes, None, environment)
         self.max_running = None
         self._size = count_processes(processes.max_workers, environment)
-        self._settings = LocalSettings(workers=1, labels=labels, pool_processes=self._size)
+        self._settings = (self._size, labels)
         self._starter: Starter | None = None
 
     def open_route(self, definition: Definition) -> Route:
@@ -195,7 +208,7 @@ class LocalSwarm(SharedSwarm):
 
     @contextmanager
     def open_reader(self) -> Iterator[Client]:
-        with open_local(LocalSettings(), self._environment) as client:
+        with get_connections().open_local_client(self._environment) as client:
             yield client
 
     def stop_processes(self, *, is_graceful: bool) -> None:
@@ -222,7 +235,7 @@ class LocalSwarm(SharedSwarm):
         context = processes.context or multiprocessing.get_context("spawn" if processes.max_calls_per_child else None)
         initializer = None
         if processes.initializer is not None:
-            initializer = functools.partial(_initialize, processes.initializer, processes.initargs)
+            initializer = functools.partial(run_initializer, processes.initializer, processes.initargs)
         return Starter(context, initializer, self._size, exit_timeout_s)
 
     def _reuse_or_open(self) -> LocalClient:
@@ -236,25 +249,10 @@ class LocalSwarm(SharedSwarm):
                     cleanup.pop_all()
                     client: LocalClient = idle.client
                     return client
-            client = open_local(self._settings, self._environment)
-        if idle is None and (notice := describe_large_directory(self._environment)):
+            client = get_connections().open_local_client(self._environment, *self._settings)
+        if idle is None and (notice := get_connections().describe_large_directory(self._environment)):
             _log.warning("%s", notice)
         return client
-
-
-class _PatientClient(Client):
-    """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
-
-    def __init__(self, environment: Mapping[str, str]) -> None:
-        profile = read_profile(environment)
-        super().__init__(profile.url, profile.key, patience_s=math.inf, roots_file=roots_path(environment))
-        self._warned_at = -math.inf
-
-    def _wait_to_retry(self, delay_s: float) -> None:
-        if delay_s >= MAX_RETRY_DELAY_S and time.monotonic() - self._warned_at > WARNING_INTERVAL_S:
-            self._warned_at = time.monotonic()
-            _log.warning("The root at %s is unavailable or busy. The pool will wait for it.", self.url)
-        super()._wait_to_retry(delay_s)
 
 
 def open_session(
@@ -275,7 +273,8 @@ def check_not_importing() -> None:
     if os.environ.get(IMPORTING_VARIABLE) or getattr(multiprocessing.current_process(), "_inheriting", False):
         raise ConfigurationError(
             "a module uses a pool when a worker imports it",
-            hint='move that code under: if __name__ == "__main__":',
+            hint='move that code under: if __name__ == "__main__":\n'
+            "or use swarm.ProcessPoolExecutor, which needs no guard",
         )
 
 
@@ -290,7 +289,7 @@ def _report_guarded_globals(definition: Definition) -> None:
             )
 
 
-def _initialize(initializer: Callable[..., object], initargs: Sequence[Any]) -> None:
+def run_initializer(initializer: Callable[..., object], initargs: Sequence[Any]) -> None:
     try:
         initializer(*initargs)
     except BaseException:

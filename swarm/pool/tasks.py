@@ -6,11 +6,10 @@ import base64
 import math
 import threading
 import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from swarm.client import Client
 from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, Call, SentCode
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
@@ -21,6 +20,9 @@ from swarm.model import JobId
 from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
 from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, NewTask, Requires
 from swarm.wire.workers import KindSupport
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 
@@ -79,7 +81,7 @@ class TaskBuilder:
         if is_inline and arguments.is_binary:
             data = base64.b64encode(data)
         return Call(
-            function=draft.definition.name,
+            function=route.name,
             arguments=data.decode() if is_inline else self._client.upload_input(self._job, data),
             number=number,
             files=arguments.inputs,
@@ -95,6 +97,8 @@ class TaskBuilder:
             local=route.local,
             signature=signature,
             code=route.code,
+            max_per_worker=route.max_per_worker,
+            relays_output=route.relays_output,
             stamps=None if isinstance(route.stamps, ContentRef) else route.stamps,
             stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,
         )

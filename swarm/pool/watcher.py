@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from swarm.client import Client, Result
+from swarm.api.results import Result
 from swarm.content.call_reports import decode_report
 from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.formatting.terminal import escape_line, escape_text
@@ -15,6 +15,9 @@ from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskI
 from swarm.pool.calls import PendingCall
 from swarm.pool.routes import Route
 from swarm.wire.workers import Stall
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 
@@ -68,8 +71,8 @@ class Watcher:
         """
         oldest: dict[str, tuple[TaskId, PendingCall]] = {}
         for call in calls:
-            if call.task_id is not None and call.definition.name not in oldest:
-                oldest[call.definition.name] = (call.task_id, call)
+            if call.task_id is not None and call.route.name not in oldest:
+                oldest[call.route.name] = (call.task_id, call)
         if not oldest:
             return False
         whys = {task: self._client.why(task) for task, _ in oldest.values()}
@@ -84,7 +87,7 @@ class Watcher:
             if why["status"] in TERMINAL:
                 undelivered[task] = 0 if is_reading else self._undelivered.get(task, 0) + 1
             elif why["status"] == Status.PENDING and (warning := self._explain(call, why, stalls)):
-                warnings[call.definition.name] = warning
+                warnings[call.route.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
             _log.warning("%s", escape_text(warnings[subject]))
         self._warnings = warnings

@@ -15,8 +15,7 @@ __all__: list[str] = []
 
 #: It fits in a worker's default ``--max-disk``.
 MAX_INPUT_BYTES: Final = 8 * 1000**3
-#: The failure reason for an input that does not fit on a worker.
-INPUT_TOO_LARGE: Final = "input_too_large"
+
 #: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.
 PERMIT_TTL_S: Final = 120
 #: The number of blocks of one input that a worker requests from the root at once.

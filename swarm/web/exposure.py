@@ -1,15 +1,11 @@
-"""The warning for a job whose credentials can reach workers that the operator does not trust."""
+"""The check for a job whose credentials can reach workers that the operator does not trust."""
 
 from __future__ import annotations
-
-from typing import Final
 
 from swarm.content.login import has_credentials
 from swarm.wire import RequestOptions
 
 __all__: list[str] = []
-
-EXPOSURE_WARNING: Final = "any worker can read this job's credentials; consider --trusted-only"
 
 
 def has_secrets(request: RequestOptions | None) -> bool:

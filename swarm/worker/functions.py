@@ -10,13 +10,13 @@ from typing import Final
 import structlog
 
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
+from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.registry import Executors, load_executors
 from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
-from swarm.functions.resources import GPU_VARIABLE
 from swarm.functions.watch import Limits
 from swarm.process.platform import count_cores, read_memory_limit
 from swarm.protocol.signing import JoinLink

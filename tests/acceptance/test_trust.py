@@ -7,7 +7,7 @@ from pathlib import Path
 
 import swarm
 from swarm.client import Client
-from swarm.web.exposure import EXPOSURE_WARNING
+from swarm.wire.base import EXPOSURE_WARNING
 from tests.acceptance.harness import Root, Scene, until
 from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run

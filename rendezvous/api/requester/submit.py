@@ -33,7 +33,7 @@ from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
 from swarm.model import JobId, Refusal, RefusalCode, Settle
-from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
+from swarm.web.exposure import has_secrets
 from swarm.web.own_request import check_options
 from swarm.wire import (
     DEFAULT_TIER,
@@ -51,6 +51,7 @@ from swarm.wire import (
     SubmittedTask,
     encode,
 )
+from swarm.wire.base import EXPOSURE_WARNING
 from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S
 
 MAX_IDEMPOTENCY_KEY: Final = 128

@@ -18,8 +18,9 @@ from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import list_job_options
-from swarm.web.exposure import EXPOSURE_WARNING, has_secrets
+from swarm.web.exposure import has_secrets
 from swarm.wire import Submission
+from swarm.wire.base import EXPOSURE_WARNING
 
 __all__: list[str] = []
 

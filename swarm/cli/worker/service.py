@@ -18,8 +18,8 @@ import click
 from swarm.cli.worker.display import describe_worker_event
 from swarm.cli.worker.link import last_swarm
 from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
+from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
-from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
 from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor, choose_supervisor

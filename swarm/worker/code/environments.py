@@ -36,13 +36,13 @@ from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed
 from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.tracebacks import mask_text
+from swarm.functions.runtime import list_compiled_requirements
 from swarm.model import Reason
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     Python,
     build_search_command,
     copy_pure_modules,
-    list_compiled_requirements,
     stamp_runtime,
 )
 from swarm.worker.inputs.cache import InputCache, Workspace
@@ -220,7 +220,7 @@ class Environments:
         await self._install(python, ["install", *list_compiled_requirements(), *options])
         await trio.to_thread.run_sync(copy_pure_modules, runtime)
         # This also writes the bytecode.
-        program = "import sys; sys.path.append(sys.argv[1]); import swarm.functions.child"
+        program = "import sys; sys.path.append(sys.argv[1]); import swarm.functions.child, swarm.dropin.runner"
         exit_code, output = await self._run([python.executable, "-I", "-S", "-c", program, str(runtime)], workspace)
         if exit_code:
             raise _build_error(f"the worker's modules do not work with Python {python.version}", self._mask(output))

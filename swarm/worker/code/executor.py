@@ -16,7 +16,7 @@ from cachetools import LRUCache
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import Call, SentCode
-from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
+from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed, Tools
@@ -25,7 +25,6 @@ from swarm.functions.children import Children, Needs
 from swarm.functions.executor import FunctionExecutor, load_function
 from swarm.functions.guest import CODE_DIRECTORY
 from swarm.functions.process import ChildDied, ChildProcess
-from swarm.functions.resources import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
@@ -148,6 +147,8 @@ class CodeExecutor(FunctionExecutor):
         self, call: Call, environment: Environment, tools: Tools, variables: Mapping[str, str]
     ) -> ChildProcess:
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
+        if (seed := _get_code(call).hash_seed) is not None:
+            variables = {**variables, "PYTHONHASHSEED": str(seed)}
         create = GuestProcess if self._sandbox is None else partial(SandboxedProcess, self._sandbox)
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
@@ -172,7 +173,7 @@ class CodeExecutor(FunctionExecutor):
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
-        if call.function not in child.versions:
+        if call.entry not in child.versions:
             await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
 
 

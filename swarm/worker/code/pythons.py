@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import functools
-import importlib.metadata
-import importlib.util
 import os
 import platform
 import shutil
@@ -18,12 +16,10 @@ import msgspec
 import uv
 
 from swarm.content.environment import OWN_PYTHON, PYTHONS
+from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, locate_module
 
 __all__: list[str] = []
 
-#: All that ``swarm.functions.child`` imports. Another version of Python needs its own build of the compiled ones.
-_PURE_MODULES: Final = ("attr", "attrs", "swarm", "typing_extensions")
-_COMPILED_MODULES: Final = ("msgspec", "orjson")
 _DESCRIBE: Final = """import json, os, platform, sys
 print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
 _LIST_TIMEOUT_S: Final = 30.0
@@ -73,15 +69,11 @@ def build_search_command(version: str) -> list[str]:
 
 def list_runtime() -> list[Path]:
     """Return the worker's own copies of the modules that a child needs."""
-    return list(map(_locate, (*_PURE_MODULES, *_COMPILED_MODULES)))
-
-
-def list_compiled_requirements() -> list[str]:
-    return [f"{name}=={importlib.metadata.version(name)}" for name in _COMPILED_MODULES]
+    return list(map(locate_module, (*PURE_MODULES, *COMPILED_MODULES)))
 
 
 def copy_pure_modules(directory: Path) -> None:
-    for source in map(_locate, _PURE_MODULES):
+    for source in map(locate_module, PURE_MODULES):
         if source.is_dir():
             shutil.copytree(source, directory / source.name, ignore=shutil.ignore_patterns("__pycache__", "crawler"))
         else:
@@ -91,11 +83,4 @@ def copy_pure_modules(directory: Path) -> None:
 @functools.cache
 def stamp_runtime() -> str:
     """Return a value that changes when the worker is upgraded."""
-    return str(max(path.stat().st_ctime_ns for path in (*_locate("swarm").rglob("*.py"), *list_runtime())))
-
-
-def _locate(module: str) -> Path:
-    spec = importlib.util.find_spec(module)
-    assert spec is not None  # noqa: S101 -- the worker depends on it
-    file = Path(str(spec.origin))
-    return file if spec.submodule_search_locations is None else file.parent
+    return str(max(path.stat().st_ctime_ns for path in (*locate_module("swarm").rglob("*.py"), *list_runtime())))

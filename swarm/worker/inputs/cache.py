@@ -25,12 +25,12 @@ import attrs
 import structlog
 import trio
 
+from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.cid import parse_cid
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
 from swarm.model import Cid
-from swarm.protocol.inputs import INPUT_TOO_LARGE
 from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves

@@ -33,7 +33,7 @@ class Job:
         result = Result(
             task="1", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR, detail=detail, report=report
         )
-        return self.bundle.review(result, self.bundle.ref)
+        return self.bundle.review(result, self.bundle.ref, "job.f")
 
 
 def encode(observations, python=OWN_PYTHON):

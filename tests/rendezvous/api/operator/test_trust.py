@@ -11,7 +11,7 @@ import pytest
 from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.ledger.trust import RevokeTrust, format_invite_id
 from rendezvous.wiring import new_trusted_invite
-from swarm.web.exposure import EXPOSURE_WARNING
+from swarm.wire.base import EXPOSURE_WARNING
 from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, Worker, running_api
 
 PROXY = "http://user:secret@127.0.0.1:1"

@@ -1,0 +1,62 @@
+"""The options that the drop-ins have beside those of the pools that they replace."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from swarm.errors import ConfigurationError
+from swarm.jobs.job_options import JobOptions
+from swarm.model import Settle
+from swarm.wire import AcceptedBy
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+#: The options of ``swarm python``. They apply to every pool of its program.
+DEFAULTS: Final[dict[str, Any]] = {}
+
+
+@attrs.frozen
+class Options:
+    job: JobOptions
+    client: Client | None
+    variables: tuple[str, ...]
+    trusts_results: bool
+
+
+def parse_options(**options: Any) -> Options:
+    """Check a drop-in's keyword arguments, or raise ``ConfigurationError``."""
+    return _parse(**(DEFAULTS | options))
+
+
+def _parse(
+    *,
+    client: Client | None = None,
+    name: str | None = None,
+    labels: Iterable[str] = (),
+    trusted_only: bool = False,
+    acceptance: AcceptedBy | None = None,
+    reward: str | None = None,
+    budget: str | None = None,
+    settle: Settle | str | None = None,
+    env: Iterable[str] = (),
+    trust_results: bool = False,
+) -> Options:
+    variables = (env,) if isinstance(env, str) else tuple(env)
+    if isinstance(env, dict) or any("=" in variable for variable in variables):
+        raise ConfigurationError("env takes only the names of variables", hint="set the value in the environment")
+    job = JobOptions.parse(
+        name=name,
+        labels=[labels] if isinstance(labels, str) else list(labels),
+        trusted_only=trusted_only,
+        acceptance=acceptance,
+        reward=reward,
+        budget=budget,
+        settle=settle,
+    )
+    return Options(job, client, variables, trust_results)

@@ -1,0 +1,154 @@
+"""The pickler of calls and globals, on top of cloudpickle.
+
+cloudpickle gives each function a private copy of its globals. Here, the functions of a module share its namespace, so
+a call sees what an initializer or an earlier call has stored there.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib
+import importlib.util
+import io
+import os
+import pickle
+import pkgutil
+import random
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from importlib.machinery import PathFinder
+from pathlib import Path
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType
+from typing import Any, Final
+
+__all__: list[str] = []
+
+MAIN: Final = "__main__"
+_FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
+_CACHED_FUNCTION: Final = type(functools.cache(len))
+#: A fork has its own copy of a thread's lock.
+_LOCKS: Final[Mapping[type, Callable[[], object]]] = {
+    type(threading.Lock()): threading.Lock,
+    type(threading.RLock()): threading.RLock,
+    threading.local: threading.local,
+}
+
+
+def _load_cloudpickle() -> Any:
+    """Import our own copy under a private name, because the program may have another version."""
+    found = PathFinder.find_spec("cloudpickle", [str(Path(__file__).parents[2]), *sys.path])
+    spec = found and importlib.util.spec_from_file_location(f"{__package__}._cloudpickle", found.origin)
+    if spec is None or spec.loader is None:
+        raise ModuleNotFoundError("No module named 'cloudpickle'", name="cloudpickle")
+    module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+_Base: Any = _load_cloudpickle().Pickler
+
+
+class Pickler(_Base):  # type: ignore[misc]
+    """A pickler whose pickles share their objects, if one unpickler loads them in order.
+
+    Args:
+        known: The globals of the main module that the receiver has. Their functions and classes are sent by name.
+        inspect: Called with each object that is not a built-in scalar or container.
+    """
+
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
+        self._buffer: Final = io.BytesIO()
+        self._known: Final = known
+        self._inspect: Final = inspect
+        super().__init__(self._buffer, pickle.HIGHEST_PROTOCOL)
+
+    def dumps(self, value: object) -> bytes:
+        self.dump(value)
+        data = self._buffer.getvalue()
+        self._buffer.seek(0)
+        self._buffer.truncate()
+        return data
+
+    def reducer_override(self, value: Any) -> Any:
+        if self._inspect is not None:
+            self._inspect(value)
+        kind = type(value)
+        if name := find_main_name(value, self._known):
+            return pkgutil.resolve_name, (f"{MAIN}:{name}",)
+        if name := _name_singleton(value):
+            return pkgutil.resolve_name, (name,)
+        if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
+            return _reduce_function(value)
+        if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
+            return _make_cached, (value.__wrapped__, value.cache_parameters())
+        if kind in _LOCKS:
+            return _LOCKS[kind], ()
+        if kind is MethodType and getattr(value.__self__, getattr(value, "__name__", ""), None) == value:
+            return getattr, (value.__self__, value.__name__)  # cloudpickle would copy a library's class method
+        return super().reducer_override(value)
+
+
+def dumps(value: object) -> bytes:
+    """Pickle a value for a process that has the same main module."""
+    return Pickler(vars(sys.modules[MAIN])).dumps(value)
+
+
+def is_definition(value: object) -> bool:
+    """Return whether a value is a function or a class. ``isinstance`` would evaluate a lazy proxy."""
+    return issubclass(type(value), (type, FunctionType, BuiltinFunctionType, _CACHED_FUNCTION))
+
+
+def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
+    """Return the qualified name of a function or class, if that leads to it from the main module's globals."""
+    if not is_definition(value) or getattr(value, "__module__", None) != MAIN:
+        return None
+    first, *others = value.__qualname__.split(".")
+    found = namespace.get(first)
+    for name in others:
+        found = getattr(found, name, None)
+    return str(value.__qualname__) if found is value else None
+
+
+def _name_singleton(value: object) -> str | None:
+    """Return the name of an object of which each process must use its own."""
+    if value is os.environ:
+        return "os:environ"
+    if value is sys.stdout or value is sys.stderr:
+        return "sys:stdout" if value is sys.stdout else "sys:stderr"
+    if value is random._inst:
+        return "random:_inst"
+    if value is getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None):
+        return "numpy.random.mtrand:_rand"
+    if type(value) is type and value.__module__.startswith(f"{__package__}."):  # a pool in a call is a standard one
+        base = value.__bases__[-1]
+        return f"{base.__module__}:{base.__qualname__}"
+    return None
+
+
+def _reduce_function(function: FunctionType) -> tuple[object, ...]:
+    attributes = {name: getattr(function, name) for name in _FUNCTION_ATTRIBUTES} | vars(function)
+    with contextlib.suppress(NameError):  # they are evaluated lazily
+        attributes["__annotations__"] = function.__annotations__
+    cells = {}
+    for index, cell in enumerate(function.__closure__ or ()):
+        with contextlib.suppress(ValueError):  # it is empty
+            cells[index] = cell.cell_contents
+    return _make_function, (function.__code__,), (attributes, cells), None, None, _fill_function
+
+
+def _make_function(code: CodeType) -> FunctionType:
+    return FunctionType(code, vars(sys.modules[MAIN]), closure=tuple(CellType() for _ in code.co_freevars))
+
+
+def _fill_function(function: Any, state: tuple[Mapping[str, object], Mapping[int, object]]) -> None:
+    attributes, cells = state
+    for name, value in attributes.items():
+        setattr(function, name, value)
+    for index, value in cells.items():
+        function.__closure__[index].cell_contents = value
+
+
+def _make_cached(function: FunctionType, parameters: Mapping[str, Any]) -> object:
+    return functools.lru_cache(**parameters)(function)

@@ -1,0 +1,203 @@
+"""The two places where a drop-in's calls can run: other machines, and the local swarm."""
+
+from __future__ import annotations
+
+import functools
+import math
+import os
+import random
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+
+from swarm.code.packing import Project, collect_project
+from swarm.content.calls import CODE_KIND, LocalCall, Location, SentCode
+from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
+from swarm.dropin import runner
+from swarm.dropin.logs import describe_logging
+from swarm.dropin.options import Options
+from swarm.dropin.output import OutputRelay
+from swarm.dropin.restrictions import SecretCheck
+from swarm.dropin.routes import LOCAL_HINT, NOTICES, LocalPickledRoute, SentPickledRoute
+from swarm.dropin.settings import list_variables, read_settings
+from swarm.dropin.state import Layer, State
+from swarm.errors import ConfigurationError
+from swarm.formatting import shell
+from swarm.functions.imports import resolve_import
+from swarm.jobs.runner import Run
+from swarm.pool.bundles import Bundle
+from swarm.pool.routes import Route, format_worker_command
+from swarm.pool.sent_code import CHECK_INTERVAL_S
+from swarm.pool.starter import Starter
+from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
+from swarm.process.platform import count_cores
+from swarm.wire.workers import KindSupport
+
+__all__: list[str] = []
+
+RUNNER: Final = Location(runner.__name__, runner.run.__name__)
+#: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
+INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
+_PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
+_SEED: Final = os.environ.get("PYTHONHASHSEED", "")
+_HASH_SEED: Final = int(_SEED) if _SEED.isdecimal() else random.SystemRandom().randrange(1, 2**32)
+
+
+class OtherMachines(SharedSwarm):
+    """The workers of a shared swarm. A pool's count of processes describes one machine.
+
+    Attributes:
+        is_fork: The processes already have the program's globals, and have run its initializer.
+        may_pickle: Results are unpickled.
+    """
+
+    is_fork = False
+
+    def __init__(self, processes: Processes, options: Options) -> None:
+        super().__init__(processes, options.client, os.environ)
+        count = processes.max_workers
+        self.max_running = 1 if count == 1 else None
+        self.may_pickle: Final = options.trusts_results
+        self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
+        self._limit: Final = count if count is not None and (count == 1 or count < count_cores()) else None
+        self._variables: Final = options.variables
+        self._secrets = SecretCheck(options.variables)
+        self._modules: Final[set[str]] = set()
+        self._code: tuple[Project, Bundle] | None = None
+        self._relay: OutputRelay | None = None
+
+    def check(self, data: bytes, subject: str) -> None:
+        self._secrets.check(data, subject)
+
+    def read_settings(self) -> dict[str, Any]:
+        self._secrets = SecretCheck(self._variables)
+        return read_settings(list_variables(self._variables)) | {"logging": describe_logging()}
+
+    def announce(self, layer: Layer, state: State) -> None:
+        """Say what a layer has, before it is sent."""
+        NOTICES.add_names("Sending these environment variables", sorted(list_variables(self._variables)))
+        NOTICES.add_names("Sending these globals", layer.sent)
+        NOTICES.add_names("Workers make these globals again, because they cannot be pickled", layer.imported)
+        if "getpid" in state.names:
+            NOTICES.add("os.getpid() is the same in every sandbox. Do not use it as a seed or a name.")
+
+    def wait_for_processes(self, run: Run) -> int:
+        """Return the number of calls that can run at once.
+
+        Raises:
+            ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
+        """
+        labels = self.job_options.labels
+        while not self._count(run, labels).workers:
+            command = format_worker_command("--accept-code", labels)
+            NOTICES.add(f"Waiting for a worker that accepts your code. To start one, run:\n  {command}\n{LOCAL_HINT}")
+            run.closed.sleep(CHECK_INTERVAL_S)
+        is_trusted = self.job_options.trusted_only
+        if is_trusted and not self._count(run, labels, trusted=True).workers:
+            raise ConfigurationError(
+                "this job runs only on trusted workers, but none of those accepts your code",
+                hint="ask the operator to add a worker with the link from: swarm-root invite --trusted",
+            )
+        support = self._count(run, (*labels, _PYTHON_LABEL), trusted=is_trusted)
+        if not support.workers:
+            raise ConfigurationError(
+                f"no worker that accepts your code has Python {OWN_PYTHON} and task-swarm 0.4.0 or later",
+                hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
+                "or run this program with a version of Python that the workers have",
+            )
+        cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
+        size = self.max_running or sum(min(count, self._limit or count) for count in cores)
+        self.protected_calls = size + 1  # as in ProcessPoolExecutor
+        return size
+
+    def find_route(self, name: str, state: State, run: Run) -> Route:
+        """Return a function's route. It has a new bundle if the pickles need further modules."""
+        new = state.modules - self._modules
+        if self._code is None or not all(_has_module(self._code[0], module) for module in new):
+            project = _collect(sorted(self._modules | new))
+            self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
+        self._modules.update(new)
+        if self._relay is None:
+            self._relay = OutputRelay(run.client, run.job)
+        bundle = self._code[1]
+        return SentPickledRoute(
+            name=name,
+            is_task=False,
+            code=SentCode(
+                bundle=bundle.ref, location=RUNNER, python=OWN_PYTHON, needs_python=True, hash_seed=_HASH_SEED
+            ),
+            labels=(_PYTHON_LABEL,),
+            max_per_worker=self._limit,
+            relays_output=True,
+            bundle=bundle,
+            relay=self._relay,
+            own_modules=state.own_modules,
+            may_pickle=self.may_pickle,
+        )
+
+    def poll(self) -> None:
+        if self._relay is not None:
+            self._relay.poll()
+
+    def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
+        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=trusted)
+        if support is None or not support.may_send_code:
+            owner = shell.quote(run.client.account().owner)
+            hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
+            raise ConfigurationError("the operator has not allowed you to send code", hint=hint)
+        return support
+
+
+class ThisMachine(LocalSwarm):
+    """The local swarm. Its processes are forks of the program, or else new interpreters that get its globals."""
+
+    may_pickle = True
+
+    def __init__(self, processes: Processes, options: Options) -> None:
+        if options.job.reward_wei:
+            raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
+        super().__init__(processes, options.job.labels, os.environ)
+        self.job_options: Final = attrs.evolve(options.job, trusted_only=False)
+        self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
+        self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
+        initializer = None
+        if processes.initializer is not None:
+            initializer = functools.partial(run_initializer, processes.initializer, processes.initargs)
+        context = processes.context if self.is_fork else None
+        self._starter = Starter(context, initializer, self._size, math.inf, INTERPRETER_VARIABLES)
+        self._local: Final = LocalCall(starter=self._starter.address, location=RUNNER)
+
+    def check(self, data: bytes, subject: str) -> None:
+        """Accept any pickle, because none leaves this machine."""
+
+    def read_settings(self) -> dict[str, Any]:
+        return read_settings(list_variables(())) | {"directory": os.getcwd(), "path": sys.path}
+
+    def announce(self, layer: Layer, state: State) -> None:
+        pass
+
+    def wait_for_processes(self, _run: Run) -> int:
+        return self._size
+
+    def find_route(self, name: str, _state: State, _run: Run) -> Route:
+        return LocalPickledRoute(name=name, is_task=False, local=self._local)
+
+
+def _has_module(project: Project, name: str) -> bool:
+    for module in resolve_import(name):
+        if module.distribution is None and module.name not in project.modules:
+            return False
+        if module.distribution is not None and module.distribution.name not in project.dependencies.names:
+            return False
+    return True
+
+
+def _collect(modules: Sequence[str]) -> Project:
+    script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
+    try:
+        return collect_project([Location(name, "") for name in modules], (), script if script.is_file() else None)
+    except OSError as exc:
+        raise ConfigurationError(f"the code cannot be read: {exc}") from exc

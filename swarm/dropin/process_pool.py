@@ -1,0 +1,191 @@
+"""The replacement for ``multiprocessing.Pool``.
+
+The standard class's methods put tasks on ``_taskqueue``, and wait for the objects in ``_cache``. Only what lies between
+those is replaced, so ``map``, ``imap``, ``apply_async`` and the others are the standard ones.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import multiprocessing
+import multiprocessing.pool
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from multiprocessing.context import BaseContext
+from multiprocessing.pool import CLOSE, RUN, TERMINATE
+from types import SimpleNamespace
+from typing import Any, Final
+
+from swarm.dropin.core import Core
+from swarm.dropin.options import parse_options
+from swarm.dropin.restrictions import NeedsThisMachine
+from swarm.dropin.runner import is_child
+from swarm.pool.swarms import Processes
+from swarm.process.platform import count_cores
+
+__all__: list[str] = []
+
+#: ``imap`` reads this many tasks ahead, because its input may be endless.
+_MAX_UNFINISHED: Final = 2000
+_standard: Any = multiprocessing.pool
+
+#: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
+_Task = tuple[int, int, Callable[..., Any], Any, Any]
+
+
+class Pool(multiprocessing.pool.Pool):
+    """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
+
+    _state = TERMINATE
+
+    def __init__(
+        self,
+        processes: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        maxtasksperchild: int | None = None,
+        context: BaseContext | None = None,
+        **options: Any,
+    ) -> None:
+        if processes is not None and processes < 1:
+            raise ValueError("Number of processes must be at least 1")
+        if maxtasksperchild is not None and (not isinstance(maxtasksperchild, int) or maxtasksperchild <= 0):
+            raise ValueError("maxtasksperchild must be a positive int or None")
+        if initializer is not None and not callable(initializer):
+            raise TypeError("initializer must be a callable")
+        self._processes: Final = processes or count_cores()
+        self._arguments: Final = Processes(
+            max_workers=processes and int(processes),
+            context=context or multiprocessing.get_context(),
+            initializer=initializer,
+            initargs=tuple(initargs or ()),
+            max_calls_per_child=maxtasksperchild,
+        )
+        self._cache: Final[dict[int, Any]] = {}
+        self._taskqueue: Final = SimpleNamespace(put=functools.partial(Pool._put, weakref.proxy(self)))
+        #: Guards the following attributes.
+        self._changed: Final = threading.Condition()
+        self._unfinished = 0
+        self._fallback: Any = None
+        self._delivering: Final = threading.RLock()
+        self._core: Final = None if is_child() else Core(self._arguments, parse_options(**options), is_awaited=False)
+        self._state = RUN
+
+    def __repr__(self) -> str:
+        return f"<swarm.multiprocessing.Pool state={self._state} pool_size={self._processes}>"
+
+    @property
+    def _pool(self) -> range:
+        """The base class chooses the size of its chunks from the length of this."""
+        return range(self._processes if self._core is None else self._core.count_processes())
+
+    def close(self) -> None:
+        """Accept no more calls."""
+        if self._state == RUN:
+            self._state = CLOSE
+
+    def terminate(self) -> None:
+        """Stop the unfinished calls."""
+        with self._changed:
+            self._state = TERMINATE
+            self._changed.notify_all()
+        if self._fallback is not None:
+            self._fallback.terminate()
+        if self._core is not None:
+            self._core.terminate()
+
+    def join(self) -> None:
+        """Wait for the calls. ``close`` or ``terminate`` must come first."""
+        if self._state == RUN:
+            raise ValueError("Pool is still running")
+        with self._changed:
+            self._changed.wait_for(lambda: not self._unfinished or self._state == TERMINATE)
+        if self._fallback is not None:
+            self._fallback.close()
+            self._fallback.join()
+        if self._core is not None:
+            self._core.close(wait=True)
+
+    def _put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:
+        tasks, set_length = item
+        if set_length is None:
+            for task in tasks:
+                self._submit(*task)
+        else:
+            self._count(1)
+            threading.Thread(target=self._feed, args=(tasks, set_length), name="pool_imap", daemon=True).start()
+
+    def _feed(self, tasks: Iterable[_Task], set_length: Callable[[int], None]) -> None:
+        length = 0
+        for task in tasks:
+            with self._changed:
+                self._changed.wait_for(lambda: self._unfinished < _MAX_UNFINISHED or self._state == TERMINATE)
+            if self._state == TERMINATE:
+                return
+            length += 1
+            try:
+                self._submit(*task)
+            except Exception as exc:  # noqa: BLE001 -- the iterator raises it
+                self._count(1)
+                self._finish(task[0], task[1], False, exc)
+                break
+        set_length(length)
+        self._count(-1)
+
+    def _submit(self, key: int, index: int, function: Callable[..., Any], args: Any, kwargs: Any) -> None:
+        finish = functools.partial(self._finish, key, index)
+        self._count(1)
+        try:
+            if function is _standard._helper_reraises_exception:  # the input's iterator has failed
+                finish(False, args[0])
+            elif future := self._submit_to_swarm(function, args, kwargs):
+                future.add_done_callback(functools.partial(_read_future, finish))
+            else:
+                callbacks = (functools.partial(finish, True), functools.partial(finish, False))
+                self._get_fallback().apply_async(function, args, kwargs, *callbacks)
+        except BaseException:
+            self._count(-1)
+            raise
+
+    def _submit_to_swarm(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Future[Any] | None:
+        if self._core is not None:
+            is_chunk = function is _standard.mapstar or function is _standard.starmapstar
+            with contextlib.suppress(NeedsThisMachine):
+                return self._core.submit(function, args, kwargs, args[0][0] if is_chunk else function)
+        return None
+
+    def _get_fallback(self) -> Any:
+        with self._changed:
+            if self._fallback is None:
+                given = self._arguments
+                pool = object.__new__(_standard.Pool)  # swarm python has replaced its constructor
+                pool.__init__(
+                    given.max_workers, given.initializer, given.initargs, given.max_calls_per_child, given.context
+                )
+                self._fallback = pool
+            return self._fallback
+
+    def _finish(self, key: int, index: int, is_success: bool, value: object) -> None:
+        try:
+            with self._delivering:
+                if self._state != TERMINATE and key in self._cache:
+                    self._cache[key]._set(index, (is_success, value))
+        finally:
+            self._count(-1)
+
+    def _count(self, change: int) -> None:
+        with self._changed:
+            self._unfinished += change
+            self._changed.notify_all()
+
+
+def _read_future(finish: Callable[[bool, object], None], future: Future[Any]) -> None:
+    try:
+        value = future.result()
+    except BaseException as exc:  # noqa: BLE001 -- it is the call's own
+        finish(False, exc.with_traceback(None))
+    else:
+        finish(True, value)

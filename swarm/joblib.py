@@ -1,0 +1,18 @@
+"""Importing this module registers the joblib backend ``swarm``.
+
+Example:
+    ::
+
+        import swarm.joblib
+
+        with joblib.parallel_config("swarm"):
+            search.fit(X, y)
+"""
+
+from joblib import register_parallel_backend
+
+from swarm.dropin.joblib_backend import SwarmBackend
+
+__all__: list[str] = []
+
+register_parallel_backend("swarm", SwarmBackend)

@@ -1,0 +1,69 @@
+"""The directory with the drop-ins and their packages, for the program's version of Python."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import sysconfig
+import tempfile
+from pathlib import Path
+from typing import Final
+
+import uv
+
+from swarm.code.indexes import Indexes, get_cache_file
+from swarm.content.environment import PYTHONS
+from swarm.errors import ConfigurationError
+from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_compiled_requirements, locate_module
+
+__all__: list[str] = []
+
+#: What a pool needs beside the modules of a child process.
+_POOL_MODULES: Final = ("cachetools", "packaging", "pathspec")
+_DESCRIBE: Final = (
+    "import sys, sysconfig; print('%d.%d %s' % (sys.version_info[:2] + (sysconfig.get_config_var('SOABI'),)))"
+)
+
+
+def find_python() -> str:
+    python = shutil.which("python") or shutil.which("python3")
+    if python is None:
+        raise ConfigurationError("there is no python on PATH", hint="activate your program's environment")
+    return python
+
+
+def prepare_runtime(python: str) -> Path:
+    """Return the directory for an interpreter. It is made once, outside of the interpreter's environment."""
+    done = subprocess.run(
+        [python, "-E", "-S", "-c", _DESCRIBE], stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
+    version, _, abi = done.stdout.strip().partition(" ")
+    if version not in PYTHONS:
+        raise ConfigurationError(
+            f"{python} is Python {version}" if version else f"{python} does not start: {done.stderr.strip()}",
+            hint=f"activate an environment with Python {PYTHONS[0]} to {PYTHONS[-1]}",
+        )
+    is_own_version = abi == sysconfig.get_config_var("SOABI")
+    sources = [
+        locate_module(name) for name in (*PURE_MODULES, *_POOL_MODULES, *(COMPILED_MODULES if is_own_version else ()))
+    ]
+    requirements = [] if is_own_version else list_compiled_requirements()
+    directory = get_cache_file("runtimes", [abi, *map(str, sources), *requirements]).with_suffix("")
+    if directory.exists():
+        return directory
+    directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=directory.parent) as temporary:
+        new = Path(temporary, "runtime")
+        new.mkdir()
+        if requirements:
+            Indexes(Path.cwd()).run(
+                ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={new}"]
+            )
+        for source in sources:
+            (new / source.name).symlink_to(source)
+        # The real module would look for the program in the other environment.
+        (new / "uv.py").write_text(f"def find_uv_bin():\n    return {uv.find_uv_bin()!a}\n")
+        with contextlib.suppress(OSError):  # another command has been faster
+            new.rename(directory)
+    return directory

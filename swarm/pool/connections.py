@@ -1,0 +1,43 @@
+"""The clients of a pool. Only this module loads the network code, so ``swarm python`` runs it in another process."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from swarm.api.connection import MAX_RETRY_DELAY_S
+from swarm.api.profile import has_login as has_login  # noqa: PLC0414 -- pools ask this module
+from swarm.api.profile import read_profile, roots_path
+from swarm.client import Client
+from swarm.local import LocalClient, LocalSettings, open_local
+from swarm.local import describe_large_directory as describe_large_directory  # noqa: PLC0414
+
+__all__: list[str] = []
+
+#: The time between warnings while the root is unavailable.
+WARNING_INTERVAL_S: Final = 300.0
+
+_log = logging.getLogger("swarm.pool")
+
+
+def open_local_client(environment: Mapping[str, str], processes: int = 0, labels: tuple[str, ...] = ()) -> LocalClient:
+    """Join the local swarm. With processes, also start a worker for this program's calls."""
+    return open_local(LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes), environment)
+
+
+class PatientClient(Client):
+    """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        profile = read_profile(environment)
+        super().__init__(profile.url, profile.key, patience_s=math.inf, roots_file=roots_path(environment))
+        self._warned_at = -math.inf
+
+    def _wait_to_retry(self, delay_s: float) -> None:
+        if delay_s >= MAX_RETRY_DELAY_S and time.monotonic() - self._warned_at > WARNING_INTERVAL_S:
+            self._warned_at = time.monotonic()
+            _log.warning("The root at %s is unavailable or busy. The pool will wait for it.", self.url)
+        super()._wait_to_retry(delay_s)

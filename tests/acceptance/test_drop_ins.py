@@ -1,0 +1,162 @@
+"""Unchanged programs give the same output with ``swarm python``, and the drop-ins run what ``Pool`` refuses."""
+
+import importlib.metadata
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pytest
+
+from swarm.content.environment import OWN_PYTHON
+from tests.acceptance.harness import PROJECT, Scene, until
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+pytestmark = pytest.mark.xdist_group("drop_ins")  # so that the swarm is started only once
+
+PROGRAMS = Path(__file__).with_name("programs")
+SWARM = Path(sys.executable).with_name("swarm")
+TOKEN = "planted-token-value"
+
+
+class Caller:
+    """A user whose environment has joblib, tqdm and an old attrs, but not this project."""
+
+    def __init__(self, lab):
+        self.lab = lab
+        self.client = lab.connect()
+        self.home = lab.scene.directory / "caller"
+        shutil.copytree(PROGRAMS, self.home)
+        venv.create(self.home / "venv", symlinks=True)
+        site = self.home / f"venv/lib/python{OWN_PYTHON}/site-packages"
+        write_files(site, {"attr/__init__.py": "AGE = 21"})
+        for distribution in map(importlib.metadata.distribution, ("cloudpickle", "joblib", "tqdm")):
+            for top in {file.parts[0] for file in distribution.files} - {".."}:
+                shutil.copytree(distribution.locate_file(top), site / top, ignore=shutil.ignore_patterns("test"))
+
+    def start(self, *command, **variables):
+        environment = {"SWARM_URL": self.lab.root.url, "SWARM_KEY": self.lab.keys["alice"], "HOME": str(self.home)}
+        environment |= {"PATH": f"{self.home}/venv/bin:/usr/bin:/bin", "TZ": "Asia/Tokyo", "LAB_TOKEN": TOKEN}
+        environment |= {"PIP_CONFIG_FILE": os.devnull, **self.lab.index.environment, **variables}
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        process = subprocess.Popen(command, cwd=self.home, env=environment, text=True, **pipes)
+        self.lab.scene.closing.enter_context(process)
+        self.lab.scene.closing.callback(process.kill)
+        return process
+
+    def run(self, *command, **variables):
+        process = self.start(*command, **variables)
+        output = process.communicate("typed\n", TEST_TIMEOUT_S)
+        return subprocess.CompletedProcess(command, process.returncode, *output)
+
+    def compare(self, *arguments, options=(), **variables):
+        """Check a program's output and exit code. Return its messages, and the functions that workers completed."""
+        earlier = {task.id for task in self.client.tasks()}
+        expected = self.run("python", *arguments, **variables)
+        done = self.run(SWARM, "python", *options, *arguments, **variables)
+        assert expected.stdout, expected.stderr
+        assert (done.stdout, done.returncode) == (expected.stdout, expected.returncode), done.stderr
+        new = (task for task in self.client.tasks(status="completed") if task.id not in earlier)
+        return done.stderr, {task.spec["function"] for task in new}
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("drop_ins")) as scene:
+        yield Caller(Lab(scene))
+
+
+def test_calls_see_the_program_as_after_a_fork(caller):
+    messages, functions = caller.compare("state.py", "--local", "-h")
+    assert functions == {"state.Point.scale", "state.describe", "state.compare", "state.query", "builtins.abs"}
+    assert all(name in messages for name in ("WEIGHTS", "TRUTH", "settings.Limits.offset", "MODE", "database"))
+    assert "UNUSED" not in messages
+
+
+def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
+    messages, functions = caller.compare("-m", "sharing")
+    assert functions == {"sharing.add_squares"}
+    assert messages.splitlines() == [
+        "sharing.count() runs on this machine, because its pool uses shared memory (COUNTER).",
+        "sharing.append() runs on this machine, because its pool uses a manager.",
+    ]
+
+
+def test_pools_inside_libraries_are_replaced(caller):
+    messages, functions = caller.compare("libraries.py")
+    assert functions >= {"libraries.lambda", "libraries.scale"}, messages
+
+
+@pytest.mark.parametrize("program", ["state.py", "libraries.py"])
+def test_the_local_swarm_gives_the_same_output(caller, program):
+    assert caller.compare(program, options=["--local"]) == ("", set())
+
+
+def test_the_program_keeps_its_own_modules_and_variables(caller):
+    write_files(caller.home, {"own/uuid.py": "OWN = True"})
+    source = "import attr, os, sys, uuid; print(attr.AGE, uuid.OWN, sys.path, os.getenv('PYTHONPATH'))"
+    write_files(caller.home, {"own/main.py": source})
+    messages, _ = caller.compare("own/main.py")
+    assert "used no pool" in messages
+
+
+def test_a_secret_leaves_only_if_it_is_named(caller):
+    source = "import multiprocessing, os\nKEY = os.environ['LAB_TOKEN']\n"
+    source += "def f(): return KEY == os.environ['LAB_TOKEN']\nprint(multiprocessing.Pool().apply(f))"
+    refused = caller.run(SWARM, "python", "-c", source)
+    assert "the global KEY has the value of the secret variable LAB_TOKEN" in refused.stderr
+    assert list(caller.client.tasks(job=next(iter(caller.client.jobs())).id)) == []
+    caller.compare("-c", source, options=["--env", "LAB_TOKEN"])
+
+
+def test_results_are_unpickled_only_from_trusted_workers(caller):
+    source = "import multiprocessing, random; print(multiprocessing.Pool().apply(random.Random, [1]).random())"
+    assert "--trust-results" in caller.run(SWARM, "python", "-c", source).stderr
+    assert "swarm-root invite --trusted" in caller.run(SWARM, "python", "--trust-results", "-c", source).stderr
+
+
+def test_calls_need_the_same_version_of_python(caller):
+    prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
+    for wheel in prefix.glob("wheels/*.whl"):
+        caller.lab.index.add_wheel(wheel)
+    path = f"{prefix}/bin:/usr/bin:/bin"
+    assert "uv python install 3.14" in caller.run(SWARM, "python", "state.py", PATH=path).stderr
+    worker = caller.lab.start_worker("modern", "--accept-code", PATH=path)
+    until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
+    assert "state.describe" in caller.compare("state.py", PATH=path)[1]
+    worker.process.stop()
+
+
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_a_program_that_is_stopped_leaves_no_calls(caller, ending):
+    source = "import concurrent.futures, signal\nsignal.signal(2, signal.default_int_handler)\n"
+    source += "concurrent.futures.ProcessPoolExecutor().submit(signal.pause).result()"
+    process = caller.start(SWARM, "python", "-c", source)
+    (task,) = until(lambda: list(caller.client.tasks(status="active")), "the call to start")
+    process.send_signal(ending)
+    assert process.wait(TEST_TIMEOUT_S) == -ending
+    until(lambda: caller.client.task(task.id).status == "cancelled", "the call to be cancelled")
+
+
+def test_the_drop_ins_can_be_imported(caller):
+    source = """
+import joblib, swarm, swarm.joblib
+from swarm import multiprocessing
+def make(step):
+    return lambda number: number + step
+def nest():
+    with swarm.ProcessPoolExecutor(1) as executor, multiprocessing.Pool(1) as pool:
+        return executor.submit(abs, -1).result(), pool.map(abs, [-2])
+with swarm.ProcessPoolExecutor(1, name="imported") as executor, multiprocessing.Pool() as pool:
+    print(list(executor.map(make(1), [1, 2])), pool.apply(nest))
+with joblib.parallel_config("swarm"):
+    print(joblib.Parallel(n_jobs=2)(joblib.delayed(__import__("socket").gethostname)() for _ in range(2)))
+"""
+    done = caller.run(sys.executable, "-c", source)
+    assert done.stdout == "[2, 3] (1, [2])\n['sandbox', 'sandbox']\n", done.stderr
+    assert "imported" in {job.name for job in caller.client.jobs()}
