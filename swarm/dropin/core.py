@@ -6,6 +6,7 @@ import functools
 import inspect
 import itertools
 import os
+import re
 import sys
 import threading
 import weakref
@@ -83,6 +84,19 @@ class Core:
             self._size = self._place.wait_for_processes(self._get_run())
         return self._size
 
+    def accepts_initializer(self) -> bool:
+        """Return False if the initializer needs this machine. Some programs do all of their work in that."""
+        if self._processes.initializer is None:
+            return True
+        state = State(lambda _data, _subject: None)
+        try:
+            self._pickle_initializer(state)
+            state.take_layer()
+        except NeedsThisMachine as exc:
+            self._stay_here(name_function(self._processes.initializer), exc)
+            return False
+        return True
+
     def submit(
         self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], shown: object
     ) -> Future[Any]:
@@ -99,10 +113,11 @@ class Core:
                 raise self._error.with_traceback(None)
             try:
                 draft = self._draft_call(name, (function, args, kwargs), future)
-            except (NeedsThisMachine, ConfigurationError) as exc:
+            except NeedsThisMachine as exc:
+                self._stay_here(name, exc)
+                raise
+            except ConfigurationError as exc:
                 self._error = exc
-                if isinstance(exc, NeedsThisMachine):
-                    NOTICES.add(f"{name}() runs on this machine, because its pool uses {exc}.")
                 raise
             number = next(self._numbers)
         if draft is not None:
@@ -126,6 +141,10 @@ class Core:
             self._dispatcher.abort()
         self.close(wait=True)
 
+    def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
+        self._error = reason
+        NOTICES.add(f"{function}() runs on this machine, because its pool uses {reason}.")
+
     def _forget(self, future: Future[Any]) -> None:
         self._unfinished.discard(future)
 
@@ -134,7 +153,10 @@ class Core:
 
     def _draft_call(self, name: str, call: object, future: Future[Any]) -> Draft | None:
         """Return a call's draft. If it cannot be pickled, only its future fails, as in the standard pools."""
-        initializer = self._pickle_initializer()
+        initializer = None
+        if self._processes.initializer is not None and self._initializer is None and not self._place.is_fork:
+            initializer = self._pickle_initializer(self._state)
+            self._place.check(initializer, "the initializer")
         try:
             data = self._state.pickle_call(call)
         except NeedsThisMachine:
@@ -151,17 +173,13 @@ class Core:
         draft.max_calls_per_child = self._processes.max_calls_per_child
         return draft
 
-    def _pickle_initializer(self) -> bytes | None:
-        if self._processes.initializer is None or self._initializer is not None or self._place.is_fork:
-            return None
+    def _pickle_initializer(self, state: State) -> bytes:
         try:
-            data = self._state.pickle_call((self._processes.initializer, self._processes.initargs, {}))
+            return state.pickle_call((self._processes.initializer, self._processes.initargs, {}))
         except NeedsThisMachine:
             raise
         except Exception as exc:  # a fork would not have to pickle it
             raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
-        self._place.check(data, "the initializer")
-        return data
 
     def _send_layers(self) -> None:
         if self._place.is_fork:
@@ -215,7 +233,7 @@ def name_function(function: Any) -> str:
         attributes = getattr(function, "__dict__", {}).values()
         function = next(filter(inspect.isroutine, attributes), type(function))
     module = getattr(function, "__module__", None) or "builtins"
-    name = function.__qualname__.replace("<locals>.", "").replace("<lambda>", "lambda")
+    name = re.sub(r"<\w+>\.|[<>]", "", function.__qualname__)
     return f"{_name_program() if module == '__main__' else module}.{name}"
 
 

@@ -6,6 +6,7 @@ of their constructors runs.
 
 from __future__ import annotations
 
+import abc
 import contextlib
 import functools
 import itertools
@@ -14,6 +15,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterator
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.content.call_reports import Raised, Report
@@ -107,7 +109,11 @@ def _rebuild(raised: Raised, args: list[Any] | None, state: dict[str, Any]) -> t
     is_same_class = not raised.classes or kind in list_imported_classes(Raised(classes=raised.classes[:1], message=""))
     if not is_same_class:
         notes.append(f"{module}.{name} is not imported or cannot be rebuilt. Catch {kind.__qualname__} instead.")
-    if not is_same_class or make_encodable(read_message(error)) != raised.message:
+    if isinstance(kind.__str__, FunctionType):  # a worker must not make it run
+        has_same_message = not (missing or rejected or raised.is_shortened)
+    else:
+        has_same_message = make_encodable(read_message(error)) == raised.message
+    if not (is_same_class and has_same_message):
         error = _create_substitute(kind, raised, arguments)
         rejected = _set_attributes(error, state)
         notes.append("This exception has a substitute class, which keeps the original name and message.")
@@ -130,12 +136,17 @@ def _create_nearest(raised: Raised, args: tuple[Any, ...]) -> BaseException:
 def _create_substitute(base: type, raised: Raised, args: tuple[Any, ...]) -> BaseException:
     module, name = map(escape_line, _get_class_name(raised))
     namespace = {"__module__": module, "__qualname__": name, "__str__": lambda _: raised.message}
+    base = next(one for one in base.__mro__ if issubclass(one, BaseException) and not _has_subclass_hook(one))
     derive = functools.partial(type, name.rpartition(".")[2])
     try:
         error: BaseException = create_exception(derive((base,), namespace), args, base)
     except Exception:  # noqa: BLE001 -- a class may refuse subclasses with any error
         error = create_exception(derive((Exception,), namespace), args, Exception)
     return error
+
+
+def _has_subclass_hook(kind: type) -> bool:
+    return type(kind) not in (type, abc.ABCMeta) or isinstance(kind.__init_subclass__, MethodType)
 
 
 def _set_attributes(error: BaseException, state: dict[str, Any]) -> set[str]:

@@ -48,7 +48,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
     ) -> None:
         # The base class starts no process until it gets a call, which happens only if that needs this machine.
         initargs = tuple(initargs)
-        super().__init__(max_workers, mp_context, initializer, initargs, max_tasks_per_child=max_tasks_per_child)  # type: ignore[arg-type]
+        super().__init__(max_workers, mp_context, initializer, initargs, max_tasks_per_child=max_tasks_per_child)
         processes = Processes(
             max_workers=max_workers and int(max_workers),
             context=self._mp_context,

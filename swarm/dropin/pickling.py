@@ -32,7 +32,6 @@ _CACHED_FUNCTION: Final = type(functools.cache(len))
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
     type(threading.Lock()): threading.Lock,
     type(threading.RLock()): threading.RLock,
-    threading.local: threading.local,
 }
 
 
@@ -62,6 +61,7 @@ class Pickler(_Base):  # type: ignore[misc]
         self._buffer: Final = io.BytesIO()
         self._known: Final = known
         self._inspect: Final = inspect
+        self._cells: Final[dict[int, list[CellType]]] = {}
         super().__init__(self._buffer, pickle.HIGHEST_PROTOCOL)
 
     def dumps(self, value: object) -> bytes:
@@ -80,9 +80,11 @@ class Pickler(_Base):  # type: ignore[misc]
         if name := _name_singleton(value):
             return pkgutil.resolve_name, (name,)
         if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
-            return _reduce_function(value)
+            return _reduce_function(value, self._cells)
         if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
             return _make_cached, (value.__wrapped__, value.cache_parameters())
+        if kind is threading.local:
+            return kind, (), vars(value)
         if kind in _LOCKS:
             return _LOCKS[kind], ()
         if kind is MethodType and getattr(value.__self__, getattr(value, "__name__", ""), None) == value:
@@ -108,10 +110,10 @@ def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
     found = namespace.get(first)
     for name in others:
         found = getattr(found, name, None)
-    return str(value.__qualname__) if found is value else None
+    return ".".join((first, *others)) if found is value else None
 
 
-def _name_singleton(value: object) -> str | None:
+def _name_singleton(value: Any) -> str | None:
     """Return the name of an object of which each process must use its own."""
     if value is os.environ:
         return "os:environ"
@@ -127,7 +129,8 @@ def _name_singleton(value: object) -> str | None:
     return None
 
 
-def _reduce_function(function: FunctionType) -> tuple[object, ...]:
+def _reduce_function(function: FunctionType, holders: dict[int, list[CellType]]) -> tuple[object, ...]:
+    """Reduce a function. Each cell is sent as an empty list from ``holders``, so that closures still share it."""
     attributes = {name: getattr(function, name) for name in _FUNCTION_ATTRIBUTES} | vars(function)
     with contextlib.suppress(NameError):  # they are evaluated lazily
         attributes["__annotations__"] = function.__annotations__
@@ -135,11 +138,15 @@ def _reduce_function(function: FunctionType) -> tuple[object, ...]:
     for index, cell in enumerate(function.__closure__ or ()):
         with contextlib.suppress(ValueError):  # it is empty
             cells[index] = cell.cell_contents
-    return _make_function, (function.__code__,), (attributes, cells), None, None, _fill_function
+    closure = [holders.setdefault(id(cell), []) for cell in function.__closure__ or ()]
+    return _make_function, (function.__code__, closure), (attributes, cells), None, None, _fill_function
 
 
-def _make_function(code: CodeType) -> FunctionType:
-    return FunctionType(code, vars(sys.modules[MAIN]), closure=tuple(CellType() for _ in code.co_freevars))
+def _make_function(code: CodeType, closure: list[list[CellType]]) -> FunctionType:
+    for holder in closure:
+        if not holder:
+            holder.append(CellType())
+    return FunctionType(code, vars(sys.modules[MAIN]), closure=tuple(holder[0] for holder in closure))
 
 
 def _fill_function(function: Any, state: tuple[Mapping[str, object], Mapping[int, object]]) -> None:

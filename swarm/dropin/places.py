@@ -31,7 +31,7 @@ from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
 from swarm.pool.routes import Route, format_worker_command
 from swarm.pool.sent_code import CHECK_INTERVAL_S
-from swarm.pool.starter import Starter
+from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
 from swarm.process.platform import count_cores
 from swarm.wire.workers import KindSupport
@@ -62,7 +62,7 @@ class OtherMachines(SharedSwarm):
         self.max_running = 1 if count == 1 else None
         self.may_pickle: Final = options.trusts_results
         self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
-        self._limit: Final = count if count is not None and (count == 1 or count < count_cores()) else None
+        self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self._variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         self._modules: Final[set[str]] = set()
@@ -74,13 +74,20 @@ class OtherMachines(SharedSwarm):
 
     def read_settings(self) -> dict[str, Any]:
         self._secrets = SecretCheck(self._variables)
-        return read_settings(list_variables(self._variables)) | {"logging": describe_logging()}
+        variables = {
+            name: value for name, value in list_variables(self._variables).items() if self._secrets.is_public(value)
+        }
+        self._sent_variables = sorted(variables)
+        return read_settings(variables) | {"logging": describe_logging()}
 
     def announce(self, layer: Layer, state: State) -> None:
         """Say what a layer has, before it is sent."""
-        NOTICES.add_names("Sending these environment variables", sorted(list_variables(self._variables)))
+        NOTICES.add_names("Sending these environment variables", self._sent_variables)
         NOTICES.add_names("Sending these globals", layer.sent)
-        NOTICES.add_names("Workers make these globals again, because they cannot be pickled", layer.imported)
+        NOTICES.add_names(
+            "These globals cannot be pickled, so workers have them as after an import, without later changes",
+            layer.imported,
+        )
         if "getpid" in state.names:
             NOTICES.add("os.getpid() is the same in every sandbox. Do not use it as a seed or a name.")
 
@@ -169,6 +176,10 @@ class ThisMachine(LocalSwarm):
         context = processes.context if self.is_fork else None
         self._starter = Starter(context, initializer, self._size, math.inf, INTERPRETER_VARIABLES)
         self._local: Final = LocalCall(starter=self._starter.address, location=RUNNER)
+
+    def stop_processes(self, *, is_graceful: bool) -> None:
+        if self._starter is not None:  # the standard pools also terminate their processes without an exception
+            self._starter.close(Ending.EXIT if is_graceful else Ending.KILL)
 
     def check(self, data: bytes, subject: str) -> None:
         """Accept any pickle, because none leaves this machine."""

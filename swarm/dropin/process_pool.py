@@ -72,7 +72,10 @@ class Pool(multiprocessing.pool.Pool):
         self._fallback: Any = None
         self._delivering: Final = threading.RLock()
         self._core: Final = None if is_child() else Core(self._arguments, parse_options(**options), is_awaited=False)
+        self._is_unused = True
         self._state = RUN
+        if self._core is None or not self._core.accepts_initializer():
+            self._get_fallback()
 
     def __repr__(self) -> str:
         return f"<swarm.multiprocessing.Pool state={self._state} pool_size={self._processes}>"
@@ -80,7 +83,7 @@ class Pool(multiprocessing.pool.Pool):
     @property
     def _pool(self) -> range:
         """The base class chooses the size of its chunks from the length of this."""
-        return range(self._processes if self._core is None else self._core.count_processes())
+        return range(self._processes if self._core is None or self._fallback else self._core.count_processes())
 
     def close(self) -> None:
         """Accept no more calls."""
@@ -101,6 +104,8 @@ class Pool(multiprocessing.pool.Pool):
         """Wait for the calls. ``close`` or ``terminate`` must come first."""
         if self._state == RUN:
             raise ValueError("Pool is still running")
+        if self._is_unused and self._state == CLOSE and self._arguments.initializer is not None:
+            self._get_fallback()  # workers run an initializer only before a call
         with self._changed:
             self._changed.wait_for(lambda: not self._unfinished or self._state == TERMINATE)
         if self._fallback is not None:
@@ -111,6 +116,7 @@ class Pool(multiprocessing.pool.Pool):
 
     def _put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:
         tasks, set_length = item
+        self._is_unused = False
         if set_length is None:
             for task in tasks:
                 self._submit(*task)

@@ -5,11 +5,13 @@ from __future__ import annotations
 import io
 import mmap
 import os
+import re
 import socket
 import sys
 from collections.abc import Collection
 from typing import Any, Final
 
+from swarm.dropin.settings import INITIAL_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import has_private_key, is_secret_variable
 
@@ -59,6 +61,10 @@ def _is_mapped(value: Any) -> bool:
     return type(value) is mmap.mmap
 
 
+def _has_word(data: bytes, word: bytes) -> bool:
+    return re.search(rb"(?<![a-z_])%b(?![a-z_])" % word, data) is not None
+
+
 class SecretCheck:
     """The search of pickles for private keys, and for the values of secret environment variables.
 
@@ -69,9 +75,16 @@ class SecretCheck:
     def __init__(self, allowed: Collection[str]) -> None:
         self._allowed: Final = [os.fsencode(os.environ[name].strip()) for name in allowed if name in os.environ]
         self._secrets: Final[dict[bytes, str]] = {}
-        for name, value in os.environ.items():
-            if len(value.strip()) >= _MIN_SECRET_CHARS and is_secret_variable(name, value):
+        for name, value in (*INITIAL_VARIABLES.items(), *os.environ.items()):  # the program may have removed one
+            if len(value.strip()) >= _MIN_SECRET_CHARS and name not in allowed and is_secret_variable(name, value):
                 self._secrets[os.fsencode(value.strip())] = name
+
+    def is_public(self, text: str) -> bool:
+        try:
+            self.check(os.fsencode(text), "")
+        except ConfigurationError:
+            return False
+        return True
 
     def check(self, data: bytes, subject: str) -> None:
         """Raise ``ConfigurationError`` if a pickle has a secret. ``subject`` is its name in the message."""
@@ -79,7 +92,8 @@ class SecretCheck:
             if len(value) >= _MIN_SECRET_CHARS:
                 data = data.replace(value, b"")
         for value, name in self._secrets.items():
-            if value in data:
+            # A word, such as the password postgres, may be a part of another.
+            if value in data and not (value.isalpha() and value.islower() and not _has_word(data, value)):
                 raise ConfigurationError(
                     f"{subject} has the value of the secret variable {name}, so it was not sent",
                     hint=f"to let the workers' owners see it, use swarm python --env {name}, or env=[{name!r}]",

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import importlib
 import io
+import logging
 import multiprocessing
 import os
 import pickle
@@ -165,6 +166,8 @@ def _load_pickle(source: Source) -> Any:
 @contextlib.contextmanager
 def _hide_output() -> Iterator[None]:
     with contextlib.ExitStack() as restore, open(os.devnull, "wb") as null:
+        restore.callback(logging.disable, logging.root.manager.disable)
+        logging.disable()
         for descriptor, stream in ((1, sys.stdout), (2, sys.stderr)):
             stream.flush()
             copy = os.dup(descriptor)

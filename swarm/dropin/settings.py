@@ -32,7 +32,7 @@ def _read_initial_variables() -> Mapping[str, str]:
     return variables if "PATH" in variables else dict(os.environ)  # setproctitle overwrites the original
 
 
-_INITIAL_VARIABLES: Final = _read_initial_variables()
+INITIAL_VARIABLES: Final = _read_initial_variables()
 
 
 def list_variables(named: Collection[str]) -> dict[str, str]:
@@ -40,7 +40,7 @@ def list_variables(named: Collection[str]) -> dict[str, str]:
     variables = {}
     for name, value in os.environ.items():
         is_local = name.startswith(_LOCAL_PREFIXES) or name in MACHINE_VARIABLES.difference(THREAD_VARIABLES)
-        is_set = value != _INITIAL_VARIABLES.get(name)
+        is_set = value != INITIAL_VARIABLES.get(name)
         if name in named or (is_set and not is_local and not is_secret_variable(name, value)):
             variables[name] = value
     return variables
@@ -48,6 +48,7 @@ def list_variables(named: Collection[str]) -> dict[str, str]:
 
 def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
     zone = os.environ.get("TZ", os.path.realpath("/etc/localtime").partition("zoneinfo/")[2] or "/etc/localtime")
+    filters: Any = warnings.filters
     zone_file = Path(_ZONES, zone.removeprefix(":"))
     return {
         "variables": variables,
@@ -57,7 +58,7 @@ def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
         "recursion_limit": sys.getrecursionlimit(),
         "int_digits": sys.get_int_max_str_digits(),
         "package": getattr(sys.modules["__main__"], "__package__", None),
-        "warnings": [(*rule[:2], f"{rule[2].__module__}:{rule[2].__name__}", *rule[3:]) for rule in warnings.filters],
+        "warnings": [(*rule[:2], f"{rule[2].__module__}:{rule[2].__name__}", *rule[3:]) for rule in filters],
     }
 
 

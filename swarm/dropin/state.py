@@ -13,6 +13,8 @@ import dis
 import enum
 import functools
 import importlib.util
+import io
+import re
 import sys
 import threading
 import traceback
@@ -33,6 +35,8 @@ __all__: list[str] = []
 _GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"})
 #: With these, code can reach any global of its own module, or of another.
 _OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
+#: A variable in a query of pandas.
+_QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
 _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
 
 
@@ -157,6 +161,7 @@ class State:
         if missing := names - (stored - guarded):
             raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
+        self.names.update(code.co_names)
         return code
 
     def _inspect(self, value: Any) -> None:
@@ -206,19 +211,25 @@ class State:
         if type(value) is FunctionType and _is_own(module := value.__globals__.get("__name__", "")):
             self._scan_code(value.__code__, module)
         module = getattr(value, "__module__", None)
+        if module == MAIN and isinstance(value, type):
+            _check_class_hooks(value)
         if module != MAIN and isinstance(module, str) and _is_own(module):  # it is pickled by name
             self._add_module(module)
             for name, member in _list_members(value):
-                if is_definition(member):
+                if is_definition(member) and not name:
                     self._scan(member)
                 elif name and "<" not in value.__qualname__:
                     self._add_value(Global(module, f"{value.__qualname__}.{name}"), member)
 
     def _scan_code(self, code: CodeType, module: str) -> None:
         namespace = vars(sys.modules[module])
-        names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_OPERATIONS]
-        for name in names if _OWN_LOOKUPS.isdisjoint(names) else list(namespace):
+        names = _list_globals(code, namespace)
+        for name in names:
             self._add_global(module, name)
+        # What a process stores must not be overwritten by a later layer, if the program binds the same name.
+        self._visited.update(
+            Global(module, one.argval) for one in dis.get_instructions(code) if one.opname == "STORE_GLOBAL"
+        )
         if not _ATTRIBUTE_LOOKUPS.isdisjoint(code.co_names):
             for other in map(namespace.get, names):
                 if type(other) is ModuleType and _is_own(other.__name__):
@@ -234,6 +245,11 @@ class State:
     def _follow_attributes(self) -> Iterator[str]:
         """Add the attributes of own modules that the code names, and yield new submodules, such as ``scipy.stats``."""
         self._is_complete = True
+        if "__subclasses__" in self.names:
+            for kind in [value for value in self._scanned.values() if isinstance(value, type)]:
+                for subclass in type.__subclasses__(kind) if _is_own(kind.__module__) else ():
+                    self._add_module(subclass.__module__)
+                    self._add_global(subclass.__module__, subclass.__name__)
         for module in sorted(self._referenced & sys.modules.keys()):
             for name in sorted(self.names & vars(sys.modules[module]).keys()):
                 submodule = f"{module}.{name}"
@@ -262,6 +278,24 @@ def _is_own_module(name: str, module: ModuleType) -> bool:
     return found is not None and found.distribution is None
 
 
+def _list_globals(code: CodeType, namespace: Mapping[str, Any]) -> list[str]:
+    """Return the globals that some code may use."""
+    names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_OPERATIONS]
+    if not _OWN_LOOKUPS.isdisjoint(names) or {"modules", "__name__"}.issubset(code.co_names):
+        return [name for name, value in namespace.items() if not (issubclass(type(value), io.IOBase) and value.closed)]
+    if not {"query", "eval"}.isdisjoint(code.co_names):
+        names += _QUERY_VARIABLE.findall(" ".join(text for text in code.co_consts if isinstance(text, str)))
+    return names
+
+
+def _check_class_hooks(kind: type) -> None:
+    """Raise ``NeedsThisMachine`` if unpickling a class would run the program's code, before the class is complete."""
+    hooks = [base.__init_subclass__ for base in kind.__mro__[1:]]
+    for hook in (*hooks, type(kind).__new__, type(kind).__init__):  # type: ignore[misc]
+        if _is_own(getattr(hook, "__module__", None) or ""):
+            raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
+
+
 def _is_data(value: object) -> bool:
     return not (is_definition(value) or issubclass(type(value), ModuleType))
 
@@ -276,7 +310,9 @@ def _list_members(owner: Any) -> Iterator[tuple[str, object]]:
     if type(owner) is FunctionType and not hasattr(owner, "__wrapped__"):
         yield from ((name, getattr(owner, name)) for name in ("__defaults__", "__kwdefaults__") if getattr(owner, name))
     for name, member in list(getattr(owner, "__dict__", {}).items()):
-        if hasattr(type(member), "__get__"):
+        if type(member) is FunctionType and member.__globals__ is vars(sys.modules[MAIN]):  # a replaced method
+            yield name, member
+        elif hasattr(type(member), "__get__"):
             yield from (("", getattr(member, part, member)) for part in ("__func__", "fget", "fset", "func"))
         elif not name.startswith(("__", "_abc_", "_field")) and not isinstance(owner, enum.EnumType):
             yield name, member

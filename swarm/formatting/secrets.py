@@ -47,6 +47,7 @@ _CREDENTIAL_NAME: Final = re.compile(
     r"|pgpass|pypirc|s3cfg)|\.(aws|azure|docker|git|gnupg|kube|ssh)|\.?(credentials|secrets?)(\.(ini|json|toml|ya?ml))?"
     r"|secrets\.py|(client_secret.*|kaggle|token)\.json"
 )
+_SECRET_WORDS: Final = frozenset({"APIKEY", "KEY", "KEYS", "MNEMONIC", "PASSWORD", "PAT", "SECRET", "TOKEN", "WEBHOOK"})
 _READ_BYTES: Final = 1024 * 1024
 #: More than a match of ``_PRIVATE_KEYS`` takes.
 _OVERLAP_BYTES: Final = 512
@@ -73,9 +74,11 @@ def mask_secrets(line: str) -> str:
 
 def is_secret_variable(name: str, value: str) -> bool:
     """Return whether an environment variable holds a secret, rather than a path or the name of a desktop session."""
-    if name.endswith(("_SESSION", "_SESSION_ID")) or (value.startswith("/") and os.path.exists(value)):
+    if re.match(r"(DESKTOP|GDM|GNOME|I?TERM|KDE|WT|XDG)\w*SESSION", name) or (
+        value[:1] == "/" and os.path.exists(value)
+    ):
         return False
-    is_named = is_sensitive_name(name) or not {"PASSWORD", "SECRET"}.isdisjoint(name.upper().split("_"))
+    is_named = is_sensitive_name(name) or not _SECRET_WORDS.isdisjoint(re.findall("[A-Z]+", name.upper()))
     return is_named or find_secret(value) is not None or ACCESS_TOKEN.search(value) is not None
 
 

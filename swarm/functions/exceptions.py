@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 import traceback
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from types import MemberDescriptorType
 from typing import Any, Final
 
@@ -71,7 +71,8 @@ def create_exception(kind: type, args: tuple[Any, ...], base: type | None = None
 
 
 def _is_lazy(value: object) -> bool:
-    return isinstance(value, Iterable) and not isinstance(value, list | tuple | dict | set | str | bytes)
+    """Return whether iterating over a value could run code, or take any amount of time."""
+    return type(value) not in (list, tuple, dict, set, str, bytes, int, float, type(None))
 
 
 def make_encodable(text: str) -> str:

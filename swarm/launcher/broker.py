@@ -8,20 +8,18 @@ import pickle
 import socket
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import psutil
 
 from swarm.client import Client
-from swarm.errors import SwarmError
-from swarm.eth.amounts import show_wei
 from swarm.jobs.runner import cancel_job
+from swarm.launcher.budget import Budget
 from swarm.launcher.progress import Progress
 from swarm.launcher.proxy import Reply, send
 from swarm.model import JobId
 from swarm.pool import connections
-from swarm.wire import NewTask
 
 __all__: list[str] = []
 
@@ -32,9 +30,7 @@ class Broker:
     """The server of one program. It is its own first object, with the functions of ``swarm.pool.connections``."""
 
     def __init__(self, *, is_local: bool, budget_wei: int | None) -> None:
-        self._budget_wei: Final = budget_wei
-        self._rewards_wei = 0
-        self._lock: Final = threading.Lock()
+        self._budget: Final = Budget(budget_wei)
         self._is_local: Final = is_local
         self._objects: Final[dict[int, Any]] = {0: self}
         self._numbers: Final = itertools.count(1)
@@ -78,9 +74,11 @@ class Broker:
 
     def _respond(self, number: int, name: str, args: Any, kwargs: Any) -> Iterator[tuple[Reply, object]]:
         target = self._objects[number]
+        value: Any
         if name == "submit":
-            self._charge(args[0])
-        value = getattr(target, name)(*args, **kwargs)
+            value = self._budget.submit(target, args[0], kwargs["job"])
+        else:
+            value = getattr(target, name)(*args, **kwargs)
         self._record(target, name, args, value)
         if isinstance(value, Client):
             number = next(self._numbers)
@@ -96,14 +94,6 @@ class Broker:
         else:
             yield Reply.VALUE, value
 
-    def _charge(self, tasks: Sequence[NewTask]) -> None:
-        """Apply the budget to the whole program. The root applies it to each job, and each pool has one."""
-        with self._lock:
-            rewards_wei = self._rewards_wei + sum(int(task.reward_wei) for task in tasks)
-            if self._budget_wei is not None and rewards_wei > self._budget_wei:
-                raise SwarmError(f"the program's tasks exceed its --budget of {show_wei(self._budget_wei)}")
-            self._rewards_wei = rewards_wei
-
     def _record(self, client: Client, method: str, args: Any, value: Any) -> None:
         if method == "open_job":
             self._open_jobs[value] = client
@@ -111,4 +101,5 @@ class Broker:
             self._progress.add_tasks(value.job, len(value.tasks), str(args[0][0].spec.get("function")))
         elif method in ("close_job", "cancel_job"):
             self._open_jobs.pop(args[0], None)
+            self._budget.end_job(client, args[0])
             self._progress.end_job(args[0])

@@ -83,6 +83,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     assert functions == {"sharing.add_squares"}
     assert messages.splitlines() == [
         "sharing.count() runs on this machine, because its pool uses shared memory (COUNTER).",
+        "sharing.announce() runs on this machine, because its pool uses a queue.",
         "sharing.append() runs on this machine, because its pool uses a manager.",
     ]
 

@@ -97,9 +97,16 @@ def _build_defaultdict(items: dict[Any, Any], factory: str | None) -> object:
     return defaultdict(None if factory is None else _FACTORIES[factory], items)
 
 
+def check_attributes(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Reject the attribute from which NumPy would take a memory address that the sender has chosen."""
+    if "__array_interface__" in attributes:
+        raise ValueError("an object has the attribute __array_interface__")
+    return attributes
+
+
 def _build_namespace(kind: type, attributes: dict[str, Any]) -> object:
     namespace = kind()
-    vars(namespace).update(attributes)
+    vars(namespace).update(check_attributes(attributes))
     return namespace
 
 

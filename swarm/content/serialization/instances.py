@@ -9,7 +9,7 @@ from types import MemberDescriptorType
 from typing import Any
 
 from swarm.content.call_values import Rejection, name_type
-from swarm.content.serialization.conversions import check_operands
+from swarm.content.serialization.conversions import check_attributes, check_operands
 
 __all__: list[str] = []
 
@@ -71,7 +71,7 @@ def build_instance(kind: Any, state: Any) -> object:
 
 def set_attributes(instance: object, state: dict[str, Any]) -> None:
     """Fill an instance's slots and ``__dict__``, without running any code of its class."""
-    for name, value in state.items():
+    for name, value in check_attributes(state).items():
         slot = find_class_attribute(type(instance), name)
         if isinstance(slot, MemberDescriptorType):
             slot.__set__(instance, value)

@@ -31,10 +31,12 @@ def _load_drop_ins(runtime: str) -> ModuleType:
     module = importlib.import_module("swarm.launcher.replacing")
     sys.path.remove(runtime)
     directory = os.path.dirname(os.path.realpath(sys.argv[0])) if os.path.isfile(sys.argv[0]) else os.getcwd()
-    for name in sys.modules.keys() - loaded - {"swarm"}:
+    for name in sys.modules.keys() - loaded:
         if os.path.isfile(f"{directory}/{name}.py") or os.path.isfile(f"{directory}/{name}/__init__.py"):
             private.add(name)  # such as the program's own secrets.py
-    _remove_modules(private)
+    if "swarm" in private and os.path.realpath(f"{directory}/swarm") != os.path.realpath(f"{runtime}/swarm"):
+        sys.stderr.write("warning: swarm python hides the program's own module swarm; if it is imported, rename it\n")
+    _remove_modules(private - {"swarm"})
     sys.modules.update(earlier)
     return module
 

@@ -11,6 +11,10 @@ def count(step):
         COUNTER.value += step
 
 
+def announce(queue):
+    queue.put("started")
+
+
 def append(items):
     items.append(1)
 
@@ -27,6 +31,9 @@ def add_squares(limit):
 if __name__ == "__main__":
     with multiprocessing.Pool(2) as pool:
         pool.map(count, range(5))
+    queue = multiprocessing.Queue()
+    with multiprocessing.Pool(1, announce, [queue]):
+        print(queue.get())
     with multiprocessing.Manager() as manager, ProcessPoolExecutor() as executor:
         print(list(executor.map(add_squares, [3, 4], chunksize=2)))
         items = manager.list()

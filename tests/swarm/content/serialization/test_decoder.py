@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -92,3 +93,9 @@ except codec.MalformedInput as error:
     print(error)
 """
     assert f"the value needs {package}, which is not installed" in run_python("-c", program, stdin=encode(value))
+
+
+def test_a_sender_cannot_give_numpy_a_memory_address():
+    record = encode(SimpleNamespace(__array_interface__={"data": (1, False), "shape": (8,), "typestr": "|u1"}))
+    with pytest.raises(MalformedInput, match="__array_interface__"):
+        CODEC.decode_result(record)

@@ -1,0 +1,130 @@
+"""A new process that loads a program's layers gives the results that a fork would."""
+
+import pickle
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from swarm.dropin.options import parse_options
+from swarm.dropin.places import OtherMachines
+from swarm.errors import ApiError, ConfigurationError
+from swarm.launcher.budget import Budget
+from swarm.pool.swarms import Processes
+from swarm.wire.workers import KindSupport
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+SENDER = """
+import pickle, subprocess, sys
+from swarm.dropin import restrictions, runner, settings, state
+
+class Sender:
+    def __init__(self):
+        self.state = state.State(lambda *_: None)
+        self.layers = [self.state.pickle_step(runner.begin, settings.read_settings({}))]
+        self.calls = []
+
+    def add(self, function):
+        call = self.state.pickle_call((function, (), {}))
+        try:
+            self.layers += [layer.data for layer in [self.state.take_layer()] if layer]
+        except restrictions.NeedsThisMachine as reason:
+            print(reason, flush=True)
+        else:
+            self.calls.append((call, 1, [*self.layers], [], False))
+
+    def run(self):
+        subprocess.run([sys.executable, __file__], input=pickle.dumps(self.calls), check=True)
+
+if __name__ == "__main__":
+    for arguments in pickle.load(sys.stdin.buffer):
+        runner.run(*arguments)
+"""
+PROGRAM = """
+import sys, threading
+import lib, sender
+
+def make_counter():
+    count = 0
+    def add():
+        nonlocal count
+        count += 1
+    return add, lambda: count
+
+def initialize():
+    global data
+    data = "initialized"
+
+class Plugin: pass
+class First(Plugin): pass
+class Second(Plugin): pass
+
+add, get = make_counter()
+local = threading.local()
+local.value = 7
+lib.Model.predict = lambda self: "replaced"
+indirect = "found"
+with open(__file__) as file:
+    pass
+
+sys.pool = sender.Sender()
+sys.pool.add(initialize)
+data = "the parent's"
+sys.pool.add(lambda: print(data, add(), get(), local.value, lib.Model().predict()))
+sys.pool.add(lambda: print([kind.__name__ for kind in Plugin.__subclasses__()]))
+sys.pool.add(lambda: print(getattr(sys.modules[__name__], "indi" + "rect", None)))
+sys.pool.run()
+
+class Registered:
+    def __init_subclass__(cls): pass
+class Third(Registered): pass
+sys.pool.add(lambda: Third())
+"""
+
+
+def test_indirect_uses_of_globals_work_as_after_a_fork(tmp_path):
+    library = "class Model:\n  def predict(self): return 'original'"
+    write_files(tmp_path, {"sender.py": SENDER, "program.py": PROGRAM, "lib.py": library})
+    command = [sys.executable, tmp_path / "program.py"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
+    assert done.stdout.splitlines() == [
+        "initialized None 1 7 replaced",
+        "['First', 'Second']",
+        "found",
+        "a class of the main module with its own metaclass or __init_subclass__ (Third)",
+    ], done.stderr
+
+
+def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):
+    secrets = {"API_KEY_2": "a1b2c3d4e5", "GH_PAT": "f6a7b8c9d0", "LAB_URL": "https://lab.example/a1b2c3d4e5/"}
+    for name, value in (secrets | {"SORT_KEY": "timestamp", "LAB_MODE": "fast"}).items():
+        monkeypatch.setenv(name, value)
+    place = OtherMachines(Processes(max_workers=None, context=None, initializer=None, initargs=()), parse_options())
+    sent = place.read_settings()["variables"]
+    assert sent["LAB_MODE"] == "fast"
+    assert sent.keys().isdisjoint(secrets)
+    place.check(pickle.dumps("fromtimestamp"), "a call")
+    for value in (*secrets.values(), "-----BEGIN " + "PRIVATE KEY-----\nMIIE"):
+        with pytest.raises(ConfigurationError, match="so it was not sent"):
+            place.check(pickle.dumps({"header": f"Bearer {value}"}), "a call")
+
+
+@pytest.mark.parametrize(("count", "expected"), [(None, 20), (10_000, 20), (1, 1)])
+def test_a_count_of_workers_describes_one_machine(count, expected):
+    support = KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 16))
+    run = SimpleNamespace(client=SimpleNamespace(kind_support=lambda *_, **__: support))
+    place = OtherMachines(Processes(max_workers=count, context=None, initializer=None, initargs=()), parse_options())
+    assert place.wait_for_processes(run) == expected
+
+
+def test_a_budget_covers_all_jobs_of_a_program_but_not_their_cancelled_tasks():
+    stored = [SimpleNamespace(status=status, reward_wei="10") for status in ("completed", "cancelled")]
+    client = SimpleNamespace(submit=lambda tasks, job: len(tasks), tasks=lambda job: stored)
+    budget = Budget(30)
+    assert budget.submit(client, stored, "first") == 2
+    with pytest.raises(ApiError, match="exceed its --budget"):
+        budget.submit(client, stored, "second")
+    budget.end_job(client, "first")
+    assert budget.submit(client, stored, "second") == 2
