@@ -20,6 +20,7 @@ from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import Announcement, Settings
 from swarm.wire.payments import EarningsView
+from swarm.worker.code.relay import OutputApi
 from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.inputs.root import InputApi
 from swarm.worker.leasing.poll import PollClient
@@ -32,7 +33,7 @@ from swarm.worker.statement import SendStatement
 __all__: list[str] = []
 
 
-class WorkerApi(PollClient, InputApi, Protocol):
+class WorkerApi(OutputApi, PollClient, InputApi, Protocol):
     """The part of ``swarm.api.client.ApiClient`` that a worker uses."""
 
     url: str
