@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections import defaultdict
@@ -93,6 +94,9 @@ class Selection:
 
     def add_data(self, source: Path, roots: Sequence[Path]) -> None:
         """Add a file or a directory, at the same place relative to the modules."""
+        if not source.exists():
+            message = "include takes the paths of existing files and directories, not patterns or module names"
+            raise FileNotFoundError(errno.ENOENT, message, str(source))
         root = next((root for root in roots if source.is_relative_to(root)), None)
         if root is None:
             raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)

@@ -89,6 +89,12 @@ def test_secrets_are_not_sent_even_if_they_are_named(project, name, reason):
         collect(project, {}, f"data/{name}")
 
 
+@pytest.mark.parametrize("name", ["*.py", "job", "~/.netrc"])
+def test_an_included_name_must_be_a_path(project, name):
+    with pytest.raises(FileNotFoundError, match="include takes the paths"):
+        collect(project, {"job.py": ""}, name)
+
+
 def test_too_much_data_is_refused(project):
     (project / "large.bin").touch()
     os.truncate(project / "large.bin", 51_000_000)
