@@ -57,8 +57,8 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     """Yield the differences that an observation shows, apart from packages."""
     if "\0" in name:
         return
-    if kind == Kind.WRITTEN:
-        yield Difference(Kind.WRITTEN, name)
+    if kind in (Kind.WRITTEN, Kind.READ_ONLY):
+        yield Difference(Kind(kind), name)
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
     elif kind == Kind.PROGRAM and shutil.which(name):

@@ -44,6 +44,8 @@ class Kind(enum.StrEnum):
     VARIABLE = "variable"
     #: A file that a call has left on the worker.
     WRITTEN = "written"
+    #: A path that a call could not create, change or remove.
+    READ_ONLY = "read_only"
 
 
 #: A kind and a name. Later releases may add kinds.

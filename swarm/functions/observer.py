@@ -6,9 +6,11 @@ Python's own functions are wrapped, so C libraries and subprocesses are not seen
 from __future__ import annotations
 
 import collections
-import contextlib
+import errno
 import glob
+import itertools
 import os
+import pkgutil
 import re
 import shutil
 import subprocess
@@ -40,6 +42,7 @@ _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr
 _MAX_PER_DIRECTORY: Final = 5
 #: The limit on what a process remembers.
 _MAX_SEEN: Final = 10_000
+_EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
 
 class Observer:
@@ -61,19 +64,25 @@ class Observer:
         self._written: set[str] = set()
         #: The instruction that last went through all variables. If it copies them, it has not asked for any.
         self._iteration: tuple[CodeType, int] | None = None
+        #: The program names temporary files itself, so its other processes may expect to find them.
+        self._names_temporary_files = False
         #: The paths in the scratch space that need no further report.
         self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
         self._list_directory: Final = os.listdir
 
     def install(self) -> None:
         sys.meta_path.append(self)
-        wrappers = [Wrapper(one, self._note_missing) for one in (os.open, os.stat, os.lstat, os.chdir)]
-        wrappers += [Wrapper(one, self._note_missing, self._note_listing) for one in (os.listdir, os.scandir)]
+        plain = (os.open, os.stat, os.lstat, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
+        wrappers = [Wrapper(one, self._note_error) for one in plain]
+        wrappers += [Wrapper(one, self._note_error, self._note_listing) for one in (os.listdir, os.scandir)]
+        wrappers += [Wrapper(one, self._note_read_only) for one in (os.mkdir, os.makedirs)]
         wrappers += [
-            Wrapper(open, self._note_missing, self._note_open),
-            Wrapper(os.access, self._note_missing, self._note_access),
-            Wrapper(glob.iglob, self._note_missing, self._note_glob),
-            Wrapper(shutil.which, self._note_missing, self._note_which),
+            Wrapper(open, self._note_open_error, self._note_open),
+            Wrapper(os.access, self._note_error, self._note_access),
+            Wrapper(glob.iglob, self._note_error, self._note_glob),
+            Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
+            Wrapper(shutil.which, self._note_error, self._note_which),
+            Wrapper(tempfile.gettempdir, self._note_error, self._note_temporary),
         ]
         replace_everywhere(wrappers)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
@@ -95,6 +104,8 @@ class Observer:
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
+        elif not candidates:
+            return _EMPTY_REPORT
         else:
             self._new = []
         observations: list[tuple[str, str]] = []
@@ -161,6 +172,26 @@ class Observer:
             return None
         return name
 
+    def _note_error(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
+        if error.errno == errno.ENOENT:
+            self._note_missing(error.filename)
+        else:
+            self._note_read_only(error)
+
+    def _note_open_error(self, error: OSError, file: Any, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
+        if error.errno == errno.ENOENT and "r" not in mode:
+            self._note_missing(os.path.dirname(file))
+        else:
+            self._note_error(error)
+
+    def _note_read_only(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
+        if error.errno != errno.EROFS or self._counts[Kind.READ_ONLY] >= _MAX_PER_DIRECTORY:
+            return
+        name = self._name_path(error.filename)
+        if name is not None and "__pycache__" not in name:  # Numba tries that before its own cache
+            self._counts[Kind.READ_ONLY] += 1
+            self._add(Kind.READ_ONLY, name)
+
     def _note_missing(self, path: Any) -> None:
         name = self._name_path(path)
         if name is None or (Kind.PATH, name) in self._seen:
@@ -179,7 +210,7 @@ class Observer:
     def _note_open(self, _file: object, file: Any = None, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
         if "r" in mode or isinstance(file, int) or len(self._written) >= _MAX_PER_DIRECTORY:
             return
-        path = os.fsdecode(file)
+        path = file if isinstance(file, str) else os.fsdecode(file)
         if not path.startswith((f"{tempfile.tempdir}/", "/dev/", "/proc/")) and self._is_own(find_caller()):
             self._written.add(os.path.abspath(path))
 
@@ -187,6 +218,14 @@ class Observer:
         """Note a directory that exists here, but may have more files on the caller. Libraries list ``sys.path``."""
         if not isinstance(path, int) and self._is_own(find_caller()):
             self._note_glob(None, "*", root_dir=path)
+
+    def _note_module_listing(self, _modules: object, path: Any = None, *_args: Any, **_kwargs: Any) -> None:
+        if isinstance(path, Collection):  # an iterator must not be consumed
+            for directory, pattern in itertools.product(path, ("*.py", "*/__init__.py")):
+                self._note_glob(None, pattern, root_dir=directory)
+
+    def _note_temporary(self, _directory: str) -> None:
+        self._names_temporary_files |= self._is_own(find_caller())
 
     def _note_glob(self, _paths: object, pathname: Any, *, root_dir: Any = None, **_kwargs: Any) -> None:
         pattern = os.path.join(glob.escape(os.fsdecode(root_dir or "")), os.fsdecode(pathname))
@@ -219,21 +258,36 @@ class Observer:
             for name in _list_capitalized(frame.f_code):
                 self._add(Kind.VARIABLE, name)
 
-    def _find_written(self) -> Iterator[str]:
-        """Yield a few of the files that were left outside ``TMPDIR``. Libraries keep their caches in hidden ones."""
-        paths = list(filter(os.path.isfile, self._written - self._known))
-        self._written = set()
-        for directory in (self._scratch, self._home):
-            if self._counts[directory] >= _MAX_PER_DIRECTORY:
-                continue
-            with contextlib.suppress(OSError):
-                tops = {f"{directory}/{name}" for name in self._list_directory(directory) if not name.startswith(".")}
-                for top in sorted(tops - self._known)[:_MAX_PER_DIRECTORY]:
-                    if path := next((file for file in _walk(top) if file not in self._known), None):
-                        self._counts[directory] += 1
-                        self._known.add(path)
-                        paths.append(path)
-        yield from (path for path in sorted(paths) if not self._shorten(path).startswith(TEMPORARY))
+    def _find_written(self) -> list[str]:
+        """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
+        paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
+        if self._written:
+            paths += filter(os.path.isfile, self._written - self._known)
+            self._written = set()
+        if paths:
+            paths = [path for path in paths if not self._shorten(path).startswith(TEMPORARY)]
+        if self._names_temporary_files and tempfile.tempdir:
+            paths += self._find_new(tempfile.tempdir, (".", tempfile.gettempprefix()))
+        return sorted(paths)
+
+    def _find_new(self, directory: str, ignored_prefix: str | tuple[str, ...]) -> list[str]:
+        """Return one file from each of a directory's first new entries."""
+        if self._counts.get(directory, 0) >= _MAX_PER_DIRECTORY:
+            return []
+        try:
+            names = self._list_directory(directory)
+        except OSError:
+            return []
+        tops = {f"{directory}/{name}" for name in names if not name.startswith(ignored_prefix)}
+        if tops <= self._known:
+            return []
+        paths = []
+        for top in sorted(tops - self._known)[:_MAX_PER_DIRECTORY]:
+            if path := next((file for file in _walk(top) if file not in self._known), None):
+                self._counts[directory] += 1
+                self._known.add(path)
+                paths.append(path)
+        return paths
 
 
 def _list_capitalized(code: CodeType) -> Iterator[str]:

@@ -5,7 +5,6 @@ An audit hook would slow down unrelated operations, such as ``id()``, and could 
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import pkgutil
@@ -20,6 +19,7 @@ __all__: list[str] = []
 _INTERMEDIARIES: Final = frozenset(
     {"_collections_abc", "bz2", "codecs", "collections", "configparser", "dbm", "fileinput", "genericpath", "glob"}
     | {"gzip", "lzma", "os", "pathlib", "posixpath", "shelve", "shutil", "subprocess", "tarfile", "zipfile"}
+    | {"getpass", "gettext", "netrc"}
 )
 #: These functions of theirs expect paths to be missing, or are observed as a whole.
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
@@ -29,18 +29,18 @@ _UNUSUAL: Final = (LookupError, OSError, TypeError, ValueError)
 
 
 class Wrapper:
-    """A function that reports missing paths. Like a built-in one, it does not become a method in a class.
+    """A function that reports its outcome. Like a built-in one, it does not become a method in a class.
 
     Args:
-        on_missing: Gets the path that was not found.
+        on_error: Gets an ``OSError``, followed by the arguments.
         on_result: Gets the result, followed by the arguments.
     """
 
     def __init__(
-        self, function: Any, on_missing: Callable[[Any], None], on_result: Callable[..., None] | None = None
+        self, function: Any, on_error: Callable[..., None], on_result: Callable[..., None] | None = None
     ) -> None:
         self.function = function
-        self._on_missing = on_missing
+        self._on_error = on_error
         self._on_result = on_result
         functools.update_wrapper(self, function)
 
@@ -48,12 +48,12 @@ class Wrapper:
         try:
             result = self.function(*args, **kwargs)
         except BaseException as exc:
-            if isinstance(exc, FileNotFoundError) and kwargs.get("dir_fd") is None:
-                _notify(self._on_missing, exc.filename)
+            if isinstance(exc, OSError) and kwargs.get("dir_fd") is None:
+                _notify(self._on_error, exc, *args, **kwargs)
             _hide_frame(exc)
             raise
         if self._on_result is not None:
-            try:  # noqa: SIM105 -- a context manager would double the cost for each file
+            try:  # noqa: SIM105 -- calling _notify would double the cost for each file
                 self._on_result(result, *args, **kwargs)
             except _UNUSUAL:
                 pass
@@ -80,8 +80,10 @@ def watch_method(owner: type, name: str, on_call: Callable[..., None]) -> None:
 
 
 def _notify(callback: Callable[..., None], /, *args: Any, **kwargs: Any) -> None:
-    with contextlib.suppress(*_UNUSUAL):
+    try:  # noqa: SIM105 -- a context manager costs more than most callbacks
         callback(*args, **kwargs)
+    except _UNUSUAL:
+        pass
 
 
 def _hide_frame(error: BaseException) -> None:

@@ -27,6 +27,7 @@ _TEXTS: Final = {
         "Pass pool.put(path), or name files beside the code in include=[...].",
     ),
     Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
+    Kind.READ_ONLY: ("could not change files on its worker", "Write a temporary file, and return swarm.File(path)."),
     Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
     Kind.WRITTEN: ("wrote files that stay on its worker", "To get a file, return swarm.File(path)."),
 }

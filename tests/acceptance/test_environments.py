@@ -27,7 +27,7 @@ if __name__ == "__main__":
         print([future.result() for future in swarm.Pool().attach(pool.job)])
 """
 LOOKUPS = """
-import configparser, glob, importlib, os, shutil, subprocess, tempfile
+import configparser, glob, importlib, netrc, os, pkgutil, shutil, subprocess, tempfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -37,13 +37,18 @@ SCALE = os.environ.get("LAB_" + "SCALE")
 def f():
     configparser.ConfigParser().read("settings.ini")
     list(os.walk("pictures")), glob.glob("*.csv"), list(HERE.rglob("*.tsv"))
-    (HERE.parent / "above.txt").exists(), os.access("model.bin", os.R_OK), (Path.home() / ".labrc").is_file()
+    (HERE.parent / "above.txt").exists(), os.access("model.bin", os.R_OK), (Path.home() / ".lab.ini").is_file()
     [os.path.exists(f"parts/{number}.txt") for number in range(1000)]
     with suppress(ImportError):
         importlib.import_module("plug" + "in")
     with suppress(OSError):
         subprocess.run(["lab-tool"])
-    for directory in (Path("/tmp/results"), Path.home() / ".lab"):
+    list(pkgutil.iter_modules(["addons"])), (Path.home() / "job.lock").unlink(missing_ok=True)
+    for attempt in (netrc.netrc, lambda: open("a.log", "a"), lambda: open("logs/b", "w"), lambda: os.makedirs("x/y")):
+        with suppress(OSError):
+            attempt()
+    tempfile.mkstemp()
+    for directory in (Path("/tmp/results"), Path.home() / ".lab", Path(tempfile.gettempdir())):
         directory.mkdir(exist_ok=True)
         (directory / "out.txt").write_text("")
     return {name: value for name, value in os.environ.items() if name.startswith("APP_")}
@@ -63,7 +68,7 @@ def f():
         shutil.copy2(__file__, f"{directory}/copy")
         os.listdir(directory), tempfile.mkstemp()
     Reader().opener(__file__).close(), pickle.loads(pickle.dumps(os.stat))(".")
-    list(importlib.metadata.distributions())
+    list(importlib.metadata.distributions()), os.makedirs(os.getcwd(), exist_ok=True), Path().mkdir(exist_ok=True)
     os.path.exists("nowhere.txt"), os.getenv("UNSET"), os.environ["HOME"], shutil.which("absent"), glob.glob("*.py")
     subprocess.run(["true"], env=os.environ.copy()), dict(os.environ), platform.platform(), zoneinfo.ZoneInfo("UTC")
     return socket.gethostbyname("localhost"), mimetypes.guess_type("a.docx")[0]
@@ -102,13 +107,14 @@ def install(index, directory, name, source="", **options):
 
 def test_what_only_one_machine_has_is_named_once(lab, tmp_path):
     project = tmp_path / "project"
-    paths = ["settings.ini", "a.csv", "deep/b.tsv", "model.bin", "home/.labrc", "parts/777.txt", "plugin.py"]
-    write_files(project, dict.fromkeys([*paths, "pictures/a.png", "../above.txt", "bin/lab-tool"], ""))
+    paths = ["settings.ini", "a.csv", "deep/b.tsv", "model.bin", "home/.lab.ini", "parts/777.txt", "plugin.py"]
+    paths += ["addons/a.py", "home/job.lock", "home/.netrc"]
+    write_files(project, dict.fromkeys([*paths, "logs/a", "pictures/a.png", "../above.txt", "bin/lab-tool"], ""))
     (project / "bin/lab-tool").chmod(0o755)
     _, warnings = run(lab, project, LOOKUPS, LAB_SCALE="2", APP_COLOUR="red", PATH=f"{project}/bin:/usr/bin")
     named = [line.strip() for line in warnings.splitlines() if line.startswith("  ")]
-    others = ["pictures", f"{tmp_path}/above.txt", "lab-tool", "LAB_SCALE", "APP_COLOUR"]
-    assert sorted(named) == sorted([*paths, *others, "/tmp/results/out.txt", "~/.lab/out.txt"])
+    others = ["pictures", f"{tmp_path}/above.txt", "lab-tool", "LAB_SCALE", "APP_COLOUR", "a.log", "logs", "x"]
+    assert sorted(named) == sorted([*paths, *others, "/tmp/results/out.txt", "~/.lab/out.txt", "$TMPDIR/out.txt"])
 
 
 def test_harmless_lookups_cause_no_warning(lab, tmp_path):
