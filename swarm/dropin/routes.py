@@ -32,6 +32,7 @@ NOTICES: Final = Notices(
     {
         Kind.MODULE: "Import them by name in the function.",
         Kind.PATH: f"Pass their content as an argument.\n{LOCAL_HINT}",
+        Kind.READ_ONLY: f"Return their content instead.\n{LOCAL_HINT}",
         Kind.VARIABLE: "To send one, use swarm python --env NAME, or env=[NAME].",
         Kind.WRITTEN: f"Return their content instead.\n{LOCAL_HINT}",
     }

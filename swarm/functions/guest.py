@@ -85,9 +85,9 @@ def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:
 
 def _find_remedy(error: BaseException) -> str | None:
     if isinstance(error, OSError) and error.errno == errno.EROFS:
-        return "Sent code can write only temporary files. To send one back, return swarm.File(path)."
+        return "Sent code can write only temporary files. Return the content, or with swarm.Pool, a swarm.File(path)."
     if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.ENETUNREACH):
-        return "Sent code has no network, unless the worker grants it. Download first, and pass pool.put(path)."
+        return "Sent code has no network, unless the worker grants it. Download first, and pass the data."
     return None
 
 
