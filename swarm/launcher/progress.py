@@ -80,7 +80,7 @@ class Progress:
         self._unfinished.clear()
         self.draw(is_visible=False)
         if self.is_local is None:
-            summary = "The program used no pool that can be replaced, so it ran on this machine."
+            summary = "Nothing ran on workers, because the program used no pool of processes."
         elif self._is_terminal and self._workers:
             completed = number_of(self._finished[Status.COMPLETED], "task", grouped=True)
             summary = f"{completed} completed on {self._describe_machines()}."
