@@ -71,7 +71,7 @@ class Core:
 
     def refresh(self) -> None:
         """Let later calls see the program's globals as they are now."""
-        self._state = State(self._place.check)
+        self._state = State(self._place.check, has_options=self._processes.context is not None)  # loky sends none
         self._state_number += 1
         self._layers: list[bytes | InputFile] = []
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._place.read_settings()), [], [])]

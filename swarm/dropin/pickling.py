@@ -28,6 +28,8 @@ __all__: list[str] = []
 MAIN: Final = "__main__"
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 _CACHED_FUNCTION: Final = type(functools.cache(len))
+#: The position of the file name among the arguments of ``CodeType``.
+_FILENAME_INDEX: Final = 10
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
     type(threading.Lock()): threading.Lock,
@@ -83,6 +85,9 @@ class Pickler(_Base):  # type: ignore[misc]
             return _reduce_function(value, self._cells)
         if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
             return _make_cached, (value.__wrapped__, value.cache_parameters())
+        if kind is CodeType:  # cloudpickle drops the file name, which tracebacks, warnings and log records show
+            build, args = self.dispatch_table[CodeType](value)
+            return build, (*args[:_FILENAME_INDEX], value.co_filename, *args[_FILENAME_INDEX + 1 :])
         if kind is threading.local:
             return kind, (), vars(value)
         if kind in _LOCKS:

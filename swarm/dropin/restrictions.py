@@ -20,6 +20,7 @@ __all__: list[str] = []
 SHARED_MEMORY: Final = "shared memory"
 #: What the objects of each module are.
 _SHARED: Final = {
+    "joblib._store_backends": "a joblib.Memory cache",
     "multiprocessing.connection": "a pipe",
     "multiprocessing.heap": SHARED_MEMORY,
     "multiprocessing.managers": "a manager",

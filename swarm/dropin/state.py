@@ -19,11 +19,13 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Executor
+from multiprocessing.pool import Pool
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin import runner
+from swarm.dropin import library_options, runner
 from swarm.dropin.pickling import MAIN, Pickler, find_main_name, is_definition
 from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable
 from swarm.functions.distributions import SITE_DIRECTORIES
@@ -63,6 +65,7 @@ class State:
 
     Args:
         check: Gets each pickle with a description, and raises an exception if it must not be sent.
+        has_options: Processes also get the options of libraries.
 
     Attributes:
         modules: The modules that a process needs for the pickles so far.
@@ -70,12 +73,13 @@ class State:
         names: The names that occur in the program's code among them.
     """
 
-    def __init__(self, check: Callable[[bytes, str], None]) -> None:
+    def __init__(self, check: Callable[[bytes, str], None], *, has_options: bool = True) -> None:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
         self._check: Final = check
         self._namespaces: Final = {name: dict(vars(sys.modules[name])) for name in list(sys.modules) if _is_own(name)}
+        self._options: Final = library_options.read_options() if has_options else {}
         self._line: Final = _find_main_line()
         self._visited: Final[set[Global]] = set()
         self._pending: Final[collections.deque[tuple[Global, object]]] = collections.deque()
@@ -119,8 +123,14 @@ class State:
         data = [key for key, value in values.items() if _is_data(value)]
         for key in (*(key for key, value in values.items() if not _is_data(value)), *reversed(data)):
             steps.append(self.pickle_step(runner.set_global, *key, values[key]))
+        steps += self._pickle_options()
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(b"".join(steps), sorted(sent), sorted(map(str, failures))) if steps else None
+
+    def _pickle_options(self) -> Iterator[bytes]:
+        """Yield a step for each library when calls first use it, so that it cannot undo an initializer's work."""
+        for library in library_options.list_used(self._options, self.modules):
+            yield self.pickle_step(library_options.apply_options, library, self._options.pop(library))
 
     def _try_pickling(self, key: Global, value: object) -> bool:
         """Pickle a global by itself, to check it and to find what it uses."""
@@ -282,10 +292,17 @@ def _list_globals(code: CodeType, namespace: Mapping[str, Any]) -> list[str]:
     """Return the globals that some code may use."""
     names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_OPERATIONS]
     if not _OWN_LOOKUPS.isdisjoint(names) or {"modules", "__name__"}.issubset(code.co_names):
-        return [name for name, value in namespace.items() if not (issubclass(type(value), io.IOBase) and value.closed)]
+        return [name for name, value in namespace.items() if _is_usable(value)]
     if not {"query", "eval"}.isdisjoint(code.co_names):
         names += _QUERY_VARIABLE.findall(" ".join(text for text in code.co_consts if isinstance(text, str)))
     return names
+
+
+def _is_usable(value: Any) -> bool:
+    """Return whether a fork could use a global. A script often has pools and closed files among them."""
+    if issubclass(type(value), io.IOBase):
+        return not value.closed
+    return not issubclass(type(value), Executor | Pool)
 
 
 def _check_class_hooks(kind: type) -> None:

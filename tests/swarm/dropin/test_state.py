@@ -84,17 +84,50 @@ sys.pool.add(lambda: Third())
 """
 
 
+def run_program(directory, program, library=""):
+    write_files(directory, {"sender.py": SENDER, "program.py": program, "lib.py": library})
+    command = [sys.executable, directory / "program.py"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
+
+
 def test_indirect_uses_of_globals_work_as_after_a_fork(tmp_path):
     library = "class Model:\n  def predict(self): return 'original'"
-    write_files(tmp_path, {"sender.py": SENDER, "program.py": PROGRAM, "lib.py": library})
-    command = [sys.executable, tmp_path / "program.py"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
-    assert done.stdout.splitlines() == [
+    assert run_program(tmp_path, PROGRAM, library) == [
         "initialized None 1 7 replaced",
         "['First', 'Second']",
         "found",
         "a class of the main module with its own metaclass or __init_subclass__ (Third)",
-    ], done.stderr
+    ]
+
+
+def test_a_function_keeps_its_file_name_and_can_use_eval_beside_a_global_pool(tmp_path):
+    program = """
+import concurrent.futures, sender, sys
+if __name__ == "__main__":
+    executor = concurrent.futures.ProcessPoolExecutor()
+sys.pool = sender.Sender()
+sys.pool.add(lambda: print(eval("1 + 1"), sys._getframe().f_code.co_filename))
+sys.pool.run()
+"""
+    assert run_program(tmp_path, program) == [f"2 {tmp_path / 'program.py'}"]
+
+
+def test_options_of_libraries_are_sent_once_and_a_disk_cache_stays_here(tmp_path):
+    program = """
+import joblib, numpy, pandas, sender
+numpy.seterr(divide="raise")
+numpy.set_printoptions(precision=2)
+pandas.set_option("display.max_rows", None)
+cached = joblib.Memory(__file__ + ".cache").cache(lambda: 1)
+pool = sender.Sender()
+pool.add(lambda: print(numpy.array([1 / 3]), numpy.seterr(divide="ignore")["divide"]))
+pool.add(lambda: print(pandas.get_option("display.max_rows"), numpy.geterr()["divide"]))
+pool.run()
+pool.add(lambda: cached())
+"""
+    assert run_program(tmp_path, program) == ["[0.33] raise", "None ignore", "a joblib.Memory cache (cached)"]
 
 
 def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):
