@@ -224,12 +224,15 @@ class State:
         if module == MAIN and isinstance(value, type):
             _check_class_hooks(value)
         if module != MAIN and isinstance(module, str) and _is_own(module):  # it is pickled by name
-            self._add_module(module)
-            for name, member in _list_members(value):
-                if is_definition(member) and not name:
-                    self._scan(member)
-                elif name and "<" not in value.__qualname__:
-                    self._add_value(Global(module, f"{value.__qualname__}.{name}"), member)
+            self._scan_members(value, module)
+
+    def _scan_members(self, owner: Any, module: str) -> None:
+        self._add_module(module)
+        for name, member in _list_members(owner):
+            if is_definition(member) and not name:
+                self._scan(member)
+            elif name and "<" not in owner.__qualname__:
+                self._add_value(Global(module, f"{owner.__qualname__}.{name}"), member)
 
     def _scan_code(self, code: CodeType, module: str) -> None:
         namespace = vars(sys.modules[module])
@@ -257,7 +260,8 @@ class State:
         self._is_complete = True
         if "__subclasses__" in self.names:
             for kind in [value for value in self._scanned.values() if isinstance(value, type)]:
-                for subclass in type.__subclasses__(kind) if _is_own(kind.__module__) else ():
+                subclasses: list[type] = type.__subclasses__(kind) if _is_own(kind.__module__) else []
+                for subclass in subclasses:
                     self._add_module(subclass.__module__)
                     self._add_global(subclass.__module__, subclass.__name__)
         for module in sorted(self._referenced & sys.modules.keys()):
@@ -308,7 +312,7 @@ def _is_usable(value: Any) -> bool:
 def _check_class_hooks(kind: type) -> None:
     """Raise ``NeedsThisMachine`` if unpickling a class would run the program's code, before the class is complete."""
     hooks = [base.__init_subclass__ for base in kind.__mro__[1:]]
-    for hook in (*hooks, type(kind).__new__, type(kind).__init__):  # type: ignore[misc]
+    for hook in (*hooks, type(kind).__new__, type(kind).__init__):
         if _is_own(getattr(hook, "__module__", None) or ""):
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
 
@@ -326,6 +330,10 @@ def _list_members(owner: Any) -> Iterator[tuple[str, object]]:
             yield "", cell.cell_contents
     if type(owner) is FunctionType and not hasattr(owner, "__wrapped__"):
         yield from ((name, getattr(owner, name)) for name in ("__defaults__", "__kwdefaults__") if getattr(owner, name))
+    yield from _list_attributes(owner)
+
+
+def _list_attributes(owner: Any) -> Iterator[tuple[str, object]]:
     for name, member in list(getattr(owner, "__dict__", {}).items()):
         if type(member) is FunctionType and member.__globals__ is vars(sys.modules[MAIN]):  # a replaced method
             yield name, member
