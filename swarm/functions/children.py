@@ -86,7 +86,7 @@ class _Child:
 class Children:
     """A pool of child processes. Create it with ``open_children``.
 
-    Idle children keep their memory and GPUs, so the reservations of all children together fit the machine.
+    Idle children keep their memory and GPUs, so what all children have reserved of those fits the machine.
 
     Attributes:
         functions: The functions that the first child found.
@@ -192,18 +192,21 @@ class Children:
         self._used_gpus.difference_update(child.gpus)
         await child.process.aclose(is_graceful=is_graceful)
 
-    async def _make_room(self) -> None:
+    async def _make_room(self, needs: Needs) -> None:
         """Stop the idle children that were used least recently, until the others fit beside the running calls."""
+        room = self.capacity
+        if needs.start_guest is not None and not room.gpus:  # the watch limits memory, but not that of a GPU
+            room = room.add(ONE_CORE, room.cores)  # or two jobs that take turns would restart each other's children
         while self._idle:
             total = self._reservations.used
             for child in self._idle:
                 total = total.add(child.resources or ONE_CORE)
-            if total.fits_in(self.capacity):
+            if total.fits_in(room):
                 return
             await self._evict(self._idle[0])
 
     async def _start_another(self, needs: Needs) -> _Child:
-        await self._make_room()
+        await self._make_room(needs)
         free_gpus = [gpu for gpu in self._machine.gpus if gpu not in self._used_gpus]
         gpus = tuple(free_gpus[: (needs.resources or NO_RESOURCES).gpus])
         variables = self._machine.build_variables(needs.resources, gpus) if needs.is_managed else {}

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -19,8 +20,10 @@ from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Codec
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
-from swarm.functions.children import MAX_IDLE_S, open_children, remove_secrets
+from swarm.functions.children import MAX_IDLE_S, Needs, open_children, remove_secrets
 from swarm.functions.executor import SourceChanged, build_executors
+from swarm.functions.launchers import launch_own
+from swarm.functions.process import ChildProcess
 from swarm.functions.resources import THREAD_VARIABLES, Reservations
 from swarm.wire.workers import NO_RESOURCES, Resources
 from tests.patience import TEST_TIMEOUT_S
@@ -268,6 +271,20 @@ async def test_small_call_waits_behind_a_large_one(autojump_clock):
     assert reservations.used == large
     reservations.release(large)
     assert reservations.used == NO_RESOURCES
+
+
+async def test_two_jobs_with_sent_code_keep_their_children_on_one_core():
+    async def start_guest(_variables):
+        return ChildProcess(partial(launch_own, os.environ))
+
+    started = []
+    async with open_children([SAMPLES], 1, {**os.environ, "CUDA_VISIBLE_DEVICES": ""}) as children:
+        for job in "ababca":
+            async with children.borrow(Needs(function="f", owner=job, start_guest=start_guest)) as child:
+                if child.owner is None:
+                    child.owner = job
+                    started.append(job)
+    assert started == ["a", "b", "c", "a"]
 
 
 async def test_child_is_replaced_when_it_grows_or_stays_idle(tmp_path, mock_clock):
