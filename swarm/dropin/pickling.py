@@ -20,7 +20,7 @@ import threading
 from collections.abc import Callable, Mapping
 from importlib.machinery import PathFinder
 from pathlib import Path
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, Final
 
 __all__: list[str] = []
@@ -79,7 +79,7 @@ class Pickler(_Base):  # type: ignore[misc]
         kind = type(value)
         if name := find_main_name(value, self._known):
             return pkgutil.resolve_name, (f"{MAIN}:{name}",)
-        if name := _name_singleton(value):
+        if name := _name_singleton(value) or _name_import(value):
             return pkgutil.resolve_name, (name,)
         if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
             return _reduce_function(value, self._cells)
@@ -131,6 +131,17 @@ def _name_singleton(value: Any) -> str | None:
     if type(value) is type and value.__module__.startswith(f"{__package__}."):  # a pool in a call is a standard one
         base = value.__bases__[-1]
         return f"{base.__module__}:{base.__qualname__}"
+    return None
+
+
+def _name_import(value: Any) -> str | None:
+    """Return the name of an imported object that cloudpickle would refuse or copy."""
+    kind = type(value)
+    if kind is not ModuleType and issubclass(kind, ModuleType) and sys.modules.get(value.__name__) is value:
+        return f"{value.__name__}:"
+    # The functions and classes of mpmath are bound to its global context, which has the precision.
+    if str((value if is_definition(value) else kind).__module__).startswith("mpmath."):
+        return next((f"mpmath:{name}" for name, one in vars(sys.modules["mpmath"]).items() if one is value), None)
     return None
 
 

@@ -14,6 +14,7 @@ import pickle
 import pkgutil
 import random
 import sys
+import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import CodeType, ModuleType, SimpleNamespace
@@ -39,6 +40,7 @@ class _Loader:
         self.number: Final = number
         self.settings: Mapping[str, Any] = {}
         self._count = 0
+        self._filters: list[Any] = []
         self._file: BinaryIO = io.BytesIO()
         self._unpickler: Final = pickle.Unpickler(self)  # noqa: S301 -- this process runs the requester's code anyway
 
@@ -52,11 +54,12 @@ class _Loader:
         """Load the new layers, and then a call. What the modules print on import has been printed by the program."""
         if len(layers) <= self._count:
             return _load_pickle(call)
+        added = [rule for rule in warnings.filters if self._count and rule not in self._filters]
         with _hide_output():
             for layer in layers[self._count :]:
                 self._load_layer(layer)
             loaded = _load_pickle(call)
-        apply_warning_filters(self.settings)
+        self._filters = apply_warning_filters(self.settings, added)
         if "logging" in self.settings:
             forward_logging(self.settings["logging"])
         return loaded

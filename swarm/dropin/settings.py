@@ -81,11 +81,14 @@ def apply_settings(settings: Mapping[str, Any]) -> None:
     sys.modules["__main__"].__package__ = settings["package"]
 
 
-def apply_warning_filters(settings: Mapping[str, Any]) -> None:
-    """Apply those of the program's filters whose categories have been imported."""
-    filters: Any = warnings.filters
-    warnings.resetwarnings()
+def apply_warning_filters(settings: Mapping[str, Any], added: list[Any]) -> list[Any]:
+    """Apply and return the program's filters whose categories are imported. Those that calls have added go first."""
+    filters = []
     for action, message, path, *place in settings["warnings"]:
         module, _, name = path.partition(":")
         if category := getattr(sys.modules.get(module), name, None):
             filters.append((action, message, category, *place))
+    warnings.resetwarnings()
+    active: Any = warnings.filters
+    active.extend(added + filters)
+    return filters

@@ -130,6 +130,43 @@ pool.add(lambda: cached())
     assert run_program(tmp_path, program) == ["[0.33] raise", "None ignore", "a joblib.Memory cache (cached)"]
 
 
+def test_a_later_layer_keeps_the_warning_filters_of_an_initializer(tmp_path):
+    program = """
+import sender, warnings
+index = 0
+pool = sender.Sender()
+pool.add(lambda: warnings.simplefilter("error"))
+pool.add(lambda: print(warnings.filters[index][0]))
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["error"]
+
+
+def test_names_imported_from_mpmath_share_its_context(tmp_path):
+    context = """
+import sys, types
+class Module(types.ModuleType): pass
+class Context: prec = 53
+sys.modules["mpmath"].__class__ = Module
+mp = Context()
+get_precision = (lambda context: lambda: context.prec)(mp)
+"""
+    write_files(tmp_path / "site-packages/mpmath", {"__init__.py": "from .context import *", "context.py": context})
+    program = """
+import sender, sys
+sys.path.append(sys.path[0] + "/site-packages")
+if __name__ == "__main__":
+    import mpmath
+    from mpmath import get_precision, mp
+mp.prec = 100
+pool = sender.Sender()
+pool.add(lambda path=sys.path: sys.path.extend(path))
+pool.add(lambda: print(mpmath.mp.prec, setattr(mp, "prec", 9), get_precision(), mpmath.mp.prec))
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["100 None 9 9"]
+
+
 def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):
     secrets = {"API_KEY_2": "a1b2c3d4e5", "GH_PAT": "f6a7b8c9d0", "LAB_URL": "https://lab.example/a1b2c3d4e5/"}
     for name, value in (secrets | {"SORT_KEY": "timestamp", "LAB_MODE": "fast"}).items():
