@@ -85,16 +85,24 @@ class Pickler(_Base):  # type: ignore[misc]
             return _reduce_function(value, self._cells)
         if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
             return _make_cached, (value.__wrapped__, value.cache_parameters())
-        if kind is CodeType:  # cloudpickle drops the file name, which tracebacks, warnings and log records show
-            build, args = self.dispatch_table[CodeType](value)
-            return build, (*args[:_FILENAME_INDEX], value.co_filename, *args[_FILENAME_INDEX + 1 :])
         if kind is threading.local:
             return kind, (), vars(value)
         if kind in _LOCKS:
             return _LOCKS[kind], ()
         if kind is MethodType and getattr(value.__self__, getattr(value, "__name__", ""), None) == value:
             return getattr, (value.__self__, value.__name__)  # cloudpickle would copy a library's class method
-        return super().reducer_override(value)
+        return self._reduce_with_cloudpickle(value)
+
+    def _reduce_with_cloudpickle(self, value: Any) -> Any:
+        """Reduce a value, and keep the names that cloudpickle drops."""
+        if type(value) is CodeType:
+            build, args = self.dispatch_table[CodeType](value)
+            return build, (*args[:_FILENAME_INDEX], value.co_filename, *args[_FILENAME_INDEX + 1 :])
+        reduced = super().reducer_override(value)
+        match reduced:
+            case (_, _, (dict(attributes), _), *_) if issubclass(type(value), type):
+                attributes["__qualname__"] = value.__qualname__
+        return reduced
 
 
 def dumps(value: object) -> bytes:
@@ -137,8 +145,9 @@ def _name_singleton(value: Any) -> str | None:
 def _name_import(value: Any) -> str | None:
     """Return the name of an imported object that cloudpickle would refuse or copy."""
     kind = type(value)
-    if kind is not ModuleType and issubclass(kind, ModuleType) and sys.modules.get(value.__name__) is value:
-        return f"{value.__name__}:"
+    if kind is not ModuleType and issubclass(kind, ModuleType):
+        name = value.__name__
+        return f"{name}:" if sys.modules.get(name) is value else None
     # The functions and classes of mpmath are bound to its global context, which has the precision.
     if str((value if is_definition(value) else kind).__module__).startswith("mpmath."):
         return next((f"mpmath:{name}" for name, one in vars(sys.modules["mpmath"]).items() if one is value), None)

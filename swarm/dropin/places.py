@@ -83,6 +83,7 @@ class OtherMachines(SharedSwarm):
     def announce(self, layer: Layer, state: State) -> None:
         """Say what a layer has, before it is sent."""
         NOTICES.add_names("Sending these environment variables", self._sent_variables)
+        NOTICES.add_names("These environment variables are not set", sorted({*self._variables} - {*os.environ}))
         NOTICES.add_names("Sending these globals", layer.sent)
         NOTICES.add_names(
             "These globals cannot be pickled, so workers have them as after an import, without later changes",

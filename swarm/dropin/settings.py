@@ -19,7 +19,9 @@ __all__: list[str] = []
 
 _ZONES: Final = "/usr/share/zoneinfo"
 #: These describe the machine. Numerical libraries and Jupyter set the last ones.
-_LOCAL_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_")
+_LOCAL_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
+#: Jupyter sets these for its own display.
+_DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
 
 
 def _read_initial_variables() -> Mapping[str, str]:
@@ -37,9 +39,10 @@ INITIAL_VARIABLES: Final = _read_initial_variables()
 
 def list_variables(named: Collection[str]) -> dict[str, str]:
     """Return the variables that the caller has named, and those that the program has set, apart from secrets."""
+    local = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | _DISPLAY_VARIABLES
     variables = {}
     for name, value in os.environ.items():
-        is_local = name.startswith(_LOCAL_PREFIXES) or name in MACHINE_VARIABLES.difference(THREAD_VARIABLES)
+        is_local = name.startswith(_LOCAL_PREFIXES) or name in local
         is_set = value != INITIAL_VARIABLES.get(name)
         if name in named or (is_set and not is_local and not is_secret_variable(name, value)):
             variables[name] = value

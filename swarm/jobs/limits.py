@@ -6,6 +6,7 @@ request types in ``swarm.wire``. Messages never include the value, which may be 
 
 from __future__ import annotations
 
+import functools
 import re
 from typing import Any
 
@@ -20,6 +21,7 @@ def check_limit(option: str, value: object, request_type: type, field: str, *, h
         raise ConfigurationError(f"{option} {violation}", hint=hint)
 
 
+@functools.cache
 def field_constraints(request_type: type, field: str) -> Any:
     """Return msgspec's description of a field's type, including its constraints."""
     return inspect.type_info(next(info.type for info in structs.fields(request_type) if info.name == field))

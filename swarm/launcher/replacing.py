@@ -15,7 +15,7 @@ from types import ModuleType
 from typing import Any, cast
 
 from swarm.dropin.executor import ProcessPoolExecutor
-from swarm.dropin.options import DEFAULTS
+from swarm.dropin.options import DEFAULTS, parse_options
 from swarm.dropin.places import INTERPRETER_VARIABLES
 from swarm.dropin.process_pool import Pool
 from swarm.dropin.routes import NOTICES
@@ -25,6 +25,9 @@ from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import replace_connections
 
 __all__: list[str] = []
+
+# Cache the limits of these options. Reading them needs an import within msgspec, which is hidden once the program runs.
+parse_options(name="name", labels=["label"])
 
 
 def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> None:

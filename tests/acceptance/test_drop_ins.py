@@ -115,6 +115,14 @@ def test_a_secret_leaves_only_if_it_is_named(caller):
     caller.compare("-c", source, options=["--env", "LAB_TOKEN"])
 
 
+def test_options_reach_the_job_and_an_unset_variable_is_named(caller):
+    source = "import multiprocessing; print(multiprocessing.Pool().apply(abs, [-1]))"
+    options = ["--name", "named", "--label", f"python:{OWN_PYTHON}", "--env", "MISSPELLED"]
+    messages, _ = caller.compare("-c", source, options=options)
+    assert messages == "These environment variables are not set: MISSPELLED\n"
+    assert "named" in {job.name for job in caller.client.jobs()}
+
+
 def test_results_are_unpickled_only_from_trusted_workers(caller):
     source = "import multiprocessing, random; print(multiprocessing.Pool().apply(random.Random, [1]).random())"
     assert "--trust-results" in caller.run(SWARM, "python", "-c", source).stderr

@@ -9,6 +9,7 @@ import pytest
 
 from swarm.dropin.options import parse_options
 from swarm.dropin.places import OtherMachines
+from swarm.dropin.settings import list_variables
 from swarm.errors import ApiError, ConfigurationError
 from swarm.launcher.budget import Budget
 from swarm.pool.swarms import Processes
@@ -165,6 +166,24 @@ pool.add(lambda: print(mpmath.mp.prec, setattr(mp, "prec", 9), get_precision(), 
 pool.run()
 """
     assert run_program(tmp_path, program) == ["100 None 9 9"]
+
+
+def test_a_nested_class_keeps_its_qualified_name(tmp_path):
+    program = """
+import sender
+class Outer:
+    class Inner: pass
+pool = sender.Sender()
+pool.add(lambda: print(Outer.Inner))
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["<class '__main__.Outer.Inner'>"]
+
+
+def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named(monkeypatch):
+    monkeypatch.setenv("PAGER", "another")
+    assert "PAGER" not in list_variables([])
+    assert "PAGER" in list_variables(["PAGER"])
 
 
 def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):
