@@ -31,6 +31,7 @@ _PATTERNS: Final = (
     "crawler/browser/**/*.js",
     "crawler/extract/**/*.json",
     "dashboard/static/*",
+    "worker/code/hosts",
     "dashboard/templates/**/*.html",
     "ledger/db/**/*.mako",
     "ledger/db/*.sql",

@@ -105,6 +105,8 @@ class LazyGroup(SectionedGroup):
         try:
             return super().resolve_command(ctx, args)
         except click.NoSuchCommand as exc:
+            if exc.command_name.endswith(".py") and "python" in self.lazy:
+                raise click.UsageError("to run a script, use: swarm python SCRIPT", ctx) from None
             raise click.NoSuchCommand(exc.command_name, possibilities=self.lazy, ctx=ctx) from None
 
 

@@ -242,6 +242,8 @@ class Pool(Executor):
         """
         from swarm.code.packing import collect_project  # other pools need none of its imports
 
+        if not callable(fn):
+            raise TypeError(f"list_code() takes a function, not {fn!r}")
         functions = [unwrap_call(one, (), {})[0] for one in (fn, self._processes.initializer) if one is not None]
         definitions = [get_definition(function) or define_plain(function) for function in functions]
         project = collect_project([definition.location for definition in definitions], self._included)

@@ -106,6 +106,18 @@ def test_the_program_keeps_its_own_modules_and_variables(caller):
     assert "used no pool" in messages
 
 
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        (["state.py"], "use: swarm python SCRIPT"),
+        (["python", "--locl", "state.py"], "did you mean --local?"),
+        (["python", "-I", "state.py"], "would keep the pools from being replaced"),
+    ],
+)
+def test_a_mistaken_command_gets_advice(caller, arguments, advice):
+    assert advice in caller.run(SWARM, *arguments).stderr
+
+
 def test_a_secret_leaves_only_if_it_is_named(caller):
     source = "import multiprocessing, os\nKEY = os.environ['LAB_TOKEN']\n"
     source += "def f(): return KEY == os.environ['LAB_TOKEN']\nprint(multiprocessing.Pool().apply(f))"
