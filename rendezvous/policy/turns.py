@@ -17,7 +17,8 @@ __all__: list[str] = []
 
 #: A grant moves the front by at most this much. It must move, or a stream of new jobs would starve the older ones.
 MAX_STEP_S: Final = 1.0
-#: A party may lag this many tasks behind the front, so that it keeps the refunds for tasks that were unusually short.
+#: The most credit that a party can save, in average tasks. If it prepays 10 s for a task that takes 1 s, its turn moves
+#: back by 9 s. Without credit, its next grant would start at the front again, and it would lose that refund.
 CREDIT_TASKS: Final = 2
 #: The estimates for a job without a finished task. The second keeps it from filling every worker with long tasks,
 #: until the renewals of their leases show how long they are.

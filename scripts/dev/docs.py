@@ -59,6 +59,7 @@ FAILURE_CLASSES = {"TaskFailed", "HostUnreachable", "ExtractionError"}
 INTERNAL_REASONS = {"unreachable"}
 
 PYTHON_API = {
+    "Drop-ins": ["swarm.ProcessPoolExecutor", "swarm.multiprocessing.Pool"],
     "Functions": ["swarm.task", "swarm.Pool", "swarm.CallFuture", "swarm.File"],
     "Crawling": ["swarm.crawl", "swarm.acrawl", "swarm.outputs.Verdict", "swarm.outputs.Gap"],
     "Client": ["swarm.client.Client", "swarm.client.Result", "swarm.outputs.save", "swarm.outputs.read_verdict"],

@@ -24,8 +24,9 @@ from swarm.wire import CrawlRules
 
 __all__: list[str] = []
 
-#: The pages that are fetched from one family of links, and the wanted pages after which other families come first.
+#: The most pages to fetch from one family of links, such as ``/item/*``.
 MAX_FAMILY_PAGES: Final = 4
+#: Families that had a wanted page, such as a product, come first until this many wanted pages are found.
 MAX_WANTED_PAGES: Final = 7
 #: A rendered page needs an unknown number of requests, so pages are counted instead.
 MAX_RENDERED_PAGES: Final = 10
