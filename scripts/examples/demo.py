@@ -1,8 +1,8 @@
 """Run a complete swarm on this machine and verify its results and payments.
 
-The demo starts a chain, an IPFS node, a root, three workers and a small site, then runs three function calls and
-scrapes 24 pages, all with rewards. It checks the outcome against the ledger, the block store, the receipts and the
-on-chain balances, and reports what it observed on one screen.
+The demo starts a chain, an IPFS node, a root, three workers and a small site, then runs an unchanged
+``multiprocessing`` program and scrapes 24 pages, all with rewards. It checks the outcome against the ledger, the block
+store, the receipts and the on-chain balances, and reports what it observed on one screen.
 
 Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain and the IPFS node.
 """
@@ -30,7 +30,6 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import attrs
-import demo_functions
 import demo_story as story
 import httpx
 import msgspec
@@ -38,15 +37,15 @@ from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_comma
 from demo_kubo import api_address, create_repository, find_kubo
 
 from rendezvous.api.operator.workers import WorkerView
-from swarm import Pool
 from swarm.api.credentials import read_membership
 from swarm.client import Client, Result
 from swarm.content.manifest import decode_manifest
-from swarm.errors import SwarmError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
 from swarm.model import TERMINAL, RefusalCode, Status, Via
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
+from swarm.worker.code.sandbox import Sandbox
 
 T = TypeVar("T")
 
@@ -60,8 +59,9 @@ PAGE_DELAY_S = 0.5
 #: Some tasks may be picked up by a routine poll before their offer arrives.
 MIN_GRANTS_BY_OFFER = 6
 PAGES = PAGE_TASKS - 1
-#: The argument of each call, and the value that it must return.
-PRIME_COUNTS = {100: 25, 1_000: 168, 10_000: 1_229}
+PROGRAM = Path(__file__).resolve().with_name("primes.py")
+#: What the program must print. Each count is one call.
+PRIME_COUNTS = [25, 168, 1_229]
 TASKS = len(PRIME_COUNTS) + PAGE_TASKS
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
 
@@ -236,13 +236,27 @@ def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None
     return dict(supervisor.wait_for(read, START_TIMEOUT_S, "root"))
 
 
-def start_workers(supervisor: Supervisor, client: Client, join_link: str) -> None:
-    """Start the workers, and wait until they receive gossip."""
+def has_sandbox() -> bool:
+    try:
+        Sandbox().check()
+    except ConfigurationError:
+        return False
+    return True
+
+
+def start_workers(supervisor: Supervisor, client: Client, join_link: str, *, is_sandboxed: bool) -> None:
+    """Start the workers, and wait until they receive gossip.
+
+    They accept code only from the operator, whose key is in the demo's private directory. Even without a sandbox, no
+    other user can therefore run code.
+    """
+    operator = client.account().owner
+    functions = ("--accept-code-from", operator, "--sandbox", "on" if is_sandboxed else "off", "--processes", "1")
     for name in WORKERS:
         data = supervisor.directory / name
         options = ("--name", name, "--data", str(data), "--slots", str(SLOTS), "--allow-private", "on")
-        functions = ("--tasks", demo_functions.__file__, "--processes", "1")
         supervisor.start(name, "swarm-worker", join_link, *options, *functions)
+    supervisor.run("swarm-root", "code", "allow", operator, "--data", str(supervisor.directory / "root"))
 
     def all_subscribed() -> bool:
         subscribed = sum(bool(worker.get("gossip")) for worker in client.workers())
@@ -252,16 +266,19 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str) -> Non
     supervisor.wait_for(all_subscribed, START_TIMEOUT_S, "all workers to receive gossip")
 
 
-def run_calls(client: Client, *, reward_wei: int) -> tuple[str, dict[int, int]]:
-    """Run the calls through a pool and check their values. Return the job ID and the value for each argument."""
-    show_progress("running the calls")
-    with Pool(client=client, reward=f"{reward_wei}wei" if reward_wei else None) as pool:
-        values = pool.map(demo_functions.count_primes, PRIME_COUNTS, timeout=TASK_TIMEOUT_S)
-        counts = dict(zip(PRIME_COUNTS, values, strict=True))
-    if counts != PRIME_COUNTS:
-        raise DemoError(f"the calls returned {counts}; expected {PRIME_COUNTS}")
-    assert pool.job is not None
-    return pool.job, counts
+def run_program(client: Client, supervisor: Supervisor, *, reward_wei: int) -> tuple[str, str]:
+    """Run the program with ``swarm python``, and check its output. Return the job ID and that output."""
+    show_progress(f"running {PROGRAM.name}")
+    reward = ("--reward", f"{reward_wei}wei") if reward_wei else ()
+    program = supervisor.start("program", "swarm", "python", *reward, str(PROGRAM))
+    exit_code = program.process.wait(TASK_TIMEOUT_S)
+    output = program.out.read_text().strip()
+    expected = str(PRIME_COUNTS)
+    if exit_code or output != expected:
+        raise DemoError(f"{PROGRAM.name} printed {output!r} and exited with {exit_code}; expected {expected}")
+    supervisor.programs.remove(program)
+    (job,) = client.jobs()
+    return job.id, output
 
 
 def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int) -> str:
@@ -406,17 +423,19 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     store = "in Kubo" if kubo else "on disk"
     print_section("Root", [f"root listening at {ready['door']}, storing results {store}"])
     with Client(ready["door"], key_file.read_text().strip()) as client:
-        start_workers(supervisor, client, ready["join_link"])
+        is_sandboxed = has_sandbox()
+        start_workers(supervisor, client, ready["join_link"], is_sandboxed=is_sandboxed)
         reward_wei = 0 if chain is None else REWARD_WEI
-        call_job, counts = run_calls(client, reward_wei=reward_wei)
+        call_job, output = run_program(client, supervisor, reward_wei=reward_wei)
         page_job = scrape(client, supervisor, site, reward_wei=reward_wei)
         workers = wait_reported(client, supervisor)
         names = {worker.address: worker.name or "" for worker in workers}
         print_section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
         print_section("Gossip", story.describe_arrivals(workers))
-        print_section("Calls", story.describe_calls(counts))
+        calls = list(client.tasks(job=call_job))
+        print_section("Program", story.describe_program(PROGRAM.name, output, calls, is_sandboxed=is_sandboxed))
         pages = verify_results(client, page_job)
-        tasks = [*client.tasks(job=call_job), *pages]
+        tasks = [*calls, *pages]
         first = tasks[0]
         rival = next(name for address, name in names.items() if address != first.assignee)
         rejection = claim_again(ready["door"], first, supervisor.directory / rival)

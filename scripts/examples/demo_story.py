@@ -43,10 +43,9 @@ def describe_arrivals(workers: Sequence[WorkerView]) -> Iterator[str]:
     yield f"{by_gossip} of {total} tasks arrived by gossip, {total - by_gossip} directly from the root"
 
 
-def describe_calls(counts: Mapping[int, int]) -> Iterator[str]:
-    arguments = ", ".join(map(str, counts))
-    values = ", ".join(map(str, counts.values()))
-    yield f"pool.map(count_primes, [{arguments}]) returned {values}"
+def describe_program(name: str, output: str, calls: Sequence[TaskView], *, is_sandboxed: bool) -> Iterator[str]:
+    noun = "sandboxed worker" if is_sandboxed else "unsandboxed worker"
+    yield f"swarm python {name} ran on {number_of(len({call.assignee for call in calls}), noun)}: {output}"
 
 
 def describe_claim(task: TaskView, names: Mapping[Address, str], *, rival: str, rejection: str) -> Iterator[str]:

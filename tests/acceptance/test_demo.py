@@ -25,7 +25,7 @@ DEMO_S = 2 * TEST_TIMEOUT_S
 COUNTED = r"demo ok: 27 tasks, 26 completed, 1 failed, (\d+) by offer, 26 results verified, "
 PAID = COUNTED + r"26 paid, 1 refunded, [\d.]+ s"
 UNPAID = COUNTED + r"[\d.]+ s"
-CALLS = "pool.map(count_primes, [100, 1000, 10000]) returned 25, 168, 1229"
+PROGRAM = r"swarm python primes.py ran on \d {} workers?: \[25, 168, 1229\]"
 
 
 @pytest.fixture(autouse=True)
@@ -79,7 +79,7 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert len(re.findall(r"(alice|bob|carol) found the root from the join link", text)) == 3
     assert re.search(r", (alice|bob|carol)( and \w+)? through the DHT", text)
     assert re.search(r"\d+ of \d+ tasks arrived by gossip", text)
-    assert CALLS in text
+    assert re.search(PROGRAM.format("sandboxed"), text)
     claim = re.search(
         r"\(a call\) was granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text
     )
@@ -115,14 +115,17 @@ def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Sig
     assert list(directory.iterdir()) == []
 
 
-def test_demo_with_keep_runs_until_interrupted(tmp_path: Path) -> None:
+def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "bwrap").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
     demo = start(directory, out, "--unpaid", "--keep")
     until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
     (summary,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
     assert int(summary[1]) >= 6
-    assert CALLS in out.read_text()
+    assert re.search(PROGRAM.format("unsandboxed"), out.read_text())
+    assert any("Accepting code from operator, WITHOUT" in log.read_text() for log in directory.glob("*/alice.*"))
     assert leftover_processes(directory)
     (profile,) = directory.glob("*/profile.json")
     heading, *workers = read_screen([*command("swarm"), "workers"], {"SWARM_PROFILE": str(profile)})

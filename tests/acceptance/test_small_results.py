@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from scripts.examples.demo_functions import count_primes
+from docs.examples.words import count_words
 from swarm import Pool
 from swarm.client import Client
 from swarm.content.car import read_car
@@ -30,9 +30,9 @@ def test_result_survives_a_kill_and_garbage_collection(scene, store, monkeypatch
                 monkeypatch.setenv(name, value)
             options = ("--store", f"s3://{BUCKET}/swarm")
         root = scene.root("--p2p", "off", *options)
-        scene.worker(root, "--p2p", "off", "--tasks", count_primes.__module__, name="alice")
+        scene.worker(root, "--p2p", "off", "--tasks", count_words.__module__, name="alice")
         with Client(root.url, root.operator_key) as client, Pool(client=client) as pool:
-            assert pool.submit(count_primes, 100).result() == 25
+            assert pool.submit(count_words, "a " * 25).result() == 25
             job = pool.job
 
         root.kill()

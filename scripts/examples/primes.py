@@ -1,11 +1,8 @@
-"""The function that the demo's workers run."""
+"""An ordinary ``multiprocessing`` program, which the demo runs with ``swarm python``."""
 
-from __future__ import annotations
-
-import swarm
+import multiprocessing
 
 
-@swarm.task(timeout=60)
 def count_primes(limit: int) -> int:
     """Count the primes below ``limit``."""
     is_prime = [True] * limit
@@ -16,3 +13,8 @@ def count_primes(limit: int) -> int:
             for multiple in range(number * number, limit, number):
                 is_prime[multiple] = False
     return count
+
+
+if __name__ == "__main__":
+    with multiprocessing.Pool() as pool:
+        print(pool.map(count_primes, [100, 1_000, 10_000]))
