@@ -13,8 +13,9 @@ import orjson
 from swarm._compat.stored_text import read_original_task
 from swarm.api.call_records import convert_record
 from swarm.api.downloads import name_file
-from swarm.content.calls import is_call
+from swarm.content.calls import RESULT_KEY, is_call
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
+from swarm.content.packed_results import convert_packed
 from swarm.content.serialization.records import is_binary
 from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
@@ -209,10 +210,16 @@ def _read_call(result: Callable[..., Result], manifest: Manifest, record: bytes,
     if raw:
         return result(raw_record=record)
     (outcome,) = manifest.outcomes
-    if not is_binary(record):
-        return result(raw_record=record, records=tuple(_parse_lines(record, f"task {manifest.task}")))
-    document, files = convert_record(record, outcome.attachments)
-    return result(raw_record=record, records=(document,), files=files)
+    if is_binary(record):
+        document, files = convert_record(record, outcome.attachments)
+        documents = [document]
+    else:
+        documents = _parse_lines(record, f"task {manifest.task}")
+        files = {}
+    for document in documents:
+        if RESULT_KEY in document:
+            document[RESULT_KEY] = convert_packed(document[RESULT_KEY], len(record))
+    return result(raw_record=record, records=tuple(documents), files=files)
 
 
 def _parse_lines(data: bytes, source: str) -> list[dict[str, Any]]:

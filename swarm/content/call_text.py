@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import orjson
 
-from swarm.content.call_values import from_json
+from swarm.content.call_values import SCALAR_TYPES, from_json
 from swarm.content.calls import MAX_INLINE_BYTES, Call
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.layout import ARGUMENTS_TAG, read_record, split_pairs
@@ -53,7 +53,28 @@ def format_call(spec: Mapping[str, Any]) -> str | None:
     except (msgspec.ValidationError, RecursionError):
         return None
     name = _cut(escape_line(call.function.rpartition(".")[2]), _MAX_VALUE_CHARS)
+    if call.summary is not None:
+        return _cut(name + escape_line(call.summary[:MAX_CALL_CHARS]), MAX_CALL_CHARS)
     return f"{name}({_cut(escape_line(_format_arguments(call)), MAX_CALL_CHARS - len(name) - 2)})"
+
+
+def summarize_arguments(args: Any, kwargs: Any, calls: int = 1) -> str:
+    """Return ``Call.summary`` for a chunk of calls, from the arguments of the first. None of their methods runs."""
+    text = "…"
+    if type(args) in (list, tuple) and type(kwargs) is dict:
+        parts = list(map(_format_object, args[:MAX_CALL_CHARS]))
+        parts += [f"{name}={_format_object(value)}" for name, value in kwargs.items()]
+        text = _cut(", ".join(parts), MAX_CALL_CHARS // 2).encode(errors="backslashreplace").decode()
+    return f"({text}) and {calls - 1:,} more" if calls > 1 else f"({text})"
+
+
+def _format_object(value: Any) -> str:
+    kind = type(value)
+    if kind in SCALAR_TYPES:
+        return _format_value(value, 0)
+    if kind in (list, tuple) and len(value) <= _MAX_ITEMS and SCALAR_TYPES.issuperset(map(type, value)):
+        return _format_container(kind.__name__, value, 1)
+    return f"<{kind.__name__}>"
 
 
 def _format_arguments(call: Call) -> str:

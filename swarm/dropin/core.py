@@ -98,9 +98,11 @@ class Core:
         return True
 
     def submit(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], shown: object
+        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], shown: object, summary: str
     ) -> Future[Any]:
         """Schedule a call. ``shown`` is the program's own function, if ``function`` only wraps that.
+
+        ``summary`` describes its arguments, and comes from ``summarize_arguments``.
 
         Raises:
             NeedsThisMachine: This and all later calls must go to a standard pool.
@@ -121,6 +123,7 @@ class Core:
                 raise
             number = next(self._numbers)
         if draft is not None:
+            draft.summary = summary
             self._unfinished.add(future)
             future.add_done_callback(self._forget)  # this keeps the core alive, so that Ctrl-C finds it
             call = PendingCall(number, self._definition, draft.route, draft, future)

@@ -39,7 +39,6 @@ _COPY: Final = "_swarm_copy"
 _MAX_COPY_BYTES: Final = MAX_REPORT_BYTES // 8
 _NO_FILES: Final[dict[Any, Any]] = {}
 _FRAME: Final = re.compile(r'File "(?P<path>.*)", line (?P<line>[0-9]{1,9}), in ')
-_OWN_FILE: Final = re.compile(r"(^|/)swarm/dropin/")
 
 
 class _RemoteTraceback(Exception):
@@ -179,13 +178,8 @@ def _format_traceback(raised: Raised) -> Iterator[str]:
 
 
 def _format_frames(lines: tuple[str, ...]) -> Iterator[str]:
-    is_hidden = False
     for line, following in itertools.pairwise((*lines, "")):
         frame = _FRAME.match(line)
-        if frame is not None:
-            is_hidden = bool(_OWN_FILE.search(frame["path"]))
-        if is_hidden:
-            continue
         yield f"  {line}"
         if frame is None or following.startswith(" ") or not _is_script(frame["path"]):
             continue

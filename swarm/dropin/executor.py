@@ -10,6 +10,7 @@ from concurrent.futures import Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
+from swarm.content.call_text import summarize_arguments
 from swarm.dropin.core import Core
 from swarm.dropin.options import parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
@@ -66,11 +67,8 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             with self._core_lock:
                 if self._core is None:
                     self._core = self._open_core()
-            shown: object = fn
-            if isinstance(fn, functools.partial) and fn.func is process._process_chunk:
-                shown = fn.args[0]
             with contextlib.suppress(NeedsThisMachine):
-                return self._core.submit(fn, args, kwargs, shown)
+                return self._core.submit(fn, args, kwargs, *_describe_task(fn, args, kwargs))
         return super().submit(fn, *args, **kwargs)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
@@ -89,3 +87,11 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         if self._core is not None:
             self._core.terminate()
         super()._force_shutdown(operation)  # type: ignore[misc]
+
+
+def _describe_task(function: object, args: Any, kwargs: Any) -> tuple[object, str]:
+    """Return the program's function, and a summary of its arguments."""
+    if isinstance(function, functools.partial) and function.func is process._process_chunk:
+        (chunk,) = args
+        return function.args[0], summarize_arguments(chunk[0], {}, len(chunk))
+    return function, summarize_arguments(args, kwargs)

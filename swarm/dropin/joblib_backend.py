@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from joblib.parallel import BatchedCalls, LokyBackend
 
+from swarm.content.call_text import summarize_arguments
 from swarm.dropin.core import Core
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
@@ -94,7 +95,8 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if self._core is not None:
             with contextlib.suppress(NeedsThisMachine):
                 plain = BatchedCalls(batch.items, self.get_nested_backend())  # pickling the original needs loky
-                return self._core.submit(plain, (), {}, batch.items[0][0])
+                function, args, kwargs = batch.items[0]
+                return self._core.submit(plain, (), {}, function, summarize_arguments(args, kwargs, len(batch)))
         if self._workers is None:
             self._start_loky()
         return self._workers.submit(batch)

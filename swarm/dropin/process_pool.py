@@ -19,6 +19,7 @@ from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import SimpleNamespace
 from typing import Any, Final
 
+from swarm.content.call_text import summarize_arguments
 from swarm.dropin.core import Core
 from swarm.dropin.options import parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
@@ -158,9 +159,8 @@ class Pool(multiprocessing.pool.Pool):
 
     def _submit_to_swarm(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Future[Any] | None:
         if self._core is not None:
-            is_chunk = function is _standard.mapstar or function is _standard.starmapstar
             with contextlib.suppress(NeedsThisMachine):
-                return self._core.submit(function, args, kwargs, args[0][0] if is_chunk else function)
+                return self._core.submit(function, args, kwargs, *_describe_task(function, args, kwargs))
         return None
 
     def _get_fallback(self) -> Any:
@@ -186,6 +186,14 @@ class Pool(multiprocessing.pool.Pool):
         with self._changed:
             self._unfinished += change
             self._changed.notify_all()
+
+
+def _describe_task(function: object, args: Any, kwargs: Any) -> tuple[object, str]:
+    """Return the program's function, and a summary of its arguments."""
+    if function is _standard.mapstar or function is _standard.starmapstar:
+        mapped, chunk = args[0]
+        return mapped, summarize_arguments(chunk[:1] if function is _standard.mapstar else chunk[0], {}, len(chunk))
+    return function, summarize_arguments(args, kwargs)
 
 
 def _read_future(finish: Callable[[bool, object], None], future: Future[Any]) -> None:

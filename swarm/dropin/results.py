@@ -21,6 +21,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, SCALAR_TYPES, Rejection, TooLarge, name_type
+from swarm.content.packed_results import OBJECTS, PICKLE
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder
@@ -32,8 +33,6 @@ from swarm.functions.exceptions import create_exception, find_class, list_argume
 
 __all__: list[str] = []
 
-_PICKLE: Final = "$pickle"
-_OBJECTS: Final = "$objects"
 _ATOMS: Final = SCALAR_TYPES | {bytes, complex}
 _BUILT_IN_CONTAINERS: Final = frozenset({list, tuple, set, frozenset, dict})
 _CONTAINERS: Final = _BUILT_IN_CONTAINERS | {OrderedDict, Counter, defaultdict, deque, SimpleNamespace, Namespace}
@@ -63,9 +62,9 @@ def pack_result(
     if not _is_envelope(value) and _is_plain(value):
         return value
     if may_pickle:
-        return {_PICKLE: dumps(value)}
+        return {PICKLE: dumps(value)}
     try:
-        return {_OBJECTS: _Packer(own_modules).pack(value)}
+        return {OBJECTS: _Packer(own_modules).pack(value)}
     except Rejection as rejection:
         error = rejection.to_error("the result")
         raise UnsupportedValue(f"{error}; {rejection.hint}") from None  # a program may print only the message
@@ -82,15 +81,15 @@ def unpack_result(
     if not _is_envelope(packed):
         return packed
     with translate_errors():
-        if _OBJECTS in packed:
-            return _Unpacker(own_modules).unpack(packed[_OBJECTS])
+        if OBJECTS in packed:
+            return _Unpacker(own_modules).unpack(packed[OBJECTS])
         if not may_pickle:
             raise MalformedInput("the worker sent a pickled result, which this job does not accept")
-        return loads(packed[_PICKLE])
+        return loads(packed[PICKLE])
 
 
 def _is_envelope(value: object) -> bool:
-    return type(value) is dict and len(value) == 1 and (_PICKLE in value or _OBJECTS in value)
+    return type(value) is dict and len(value) == 1 and (PICKLE in value or OBJECTS in value)
 
 
 def _is_atom(kind: type) -> bool:

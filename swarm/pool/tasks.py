@@ -93,6 +93,7 @@ class TaskBuilder:
             keeps_tuples=route.codec.keeps_tuples,
             initializer=None if draft.initializer is None else self._get_initializer(draft.initializer),
             max_calls_per_child=draft.max_calls_per_child,
+            summary=draft.summary,
             resources=draft.definition.resources,
             local=route.local,
             signature=signature,

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from swarm.content.call_reports import decode_report
+from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
 from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_sent_code import Lab
@@ -116,6 +118,25 @@ def test_the_program_keeps_its_own_modules_and_variables(caller):
 )
 def test_a_mistaken_command_gets_advice(caller, arguments, advice):
     assert advice in caller.run(SWARM, *arguments).stderr
+
+
+def test_screens_show_the_calls_and_results_of_the_program(caller):
+    source = """
+import multiprocessing
+class Share:
+    def __init__(self, people, of=1):
+        self.size = of / people
+with multiprocessing.Pool() as pool:
+    pool.map(Share, [1, 2], chunksize=2)
+    pool.apply(Share, [0], {"of": 3j})
+"""
+    assert "ZeroDivisionError" in caller.run(SWARM, "python", "-c", source).stderr
+    job = next(iter(caller.client.jobs())).id
+    chunk, failed = caller.client.tasks(job=job)
+    assert [format_call(task.spec) for task in (chunk, failed)] == ["Share(1) and 1 more", "Share(0, of=<complex>)"]
+    assert next(iter(caller.client.results(job))).records == ({"result": [{"size": 1.0}, {"size": 0.5}]},)
+    assert "runner" not in failed.detail
+    assert decode_report(caller.client.task(failed.id).report).error.frames == ('File "<string>", line 5, in __init__',)
 
 
 def test_a_secret_leaves_only_if_it_is_named(caller):

@@ -84,7 +84,6 @@ def test_traceback_is_escaped_and_reads_only_the_script(tmp_path, monkeypatch):
     script.write_text("def run():\n    fail()\n")
     monkeypatch.setattr(sys.modules["__main__"], "__file__", str(script), raising=False)
     frames = (f'File "{script}", line 2, in run', f'File "{json.__file__}", line 1, in fail')
-    hidden = ('File "/lib/swarm/dropin/calls.py", line 1, in call', "  function()")
-    raised = Raised(classes=(("builtins", "ValueError"),), message="\x1b[2J", frames=hidden + frames)
+    raised = Raised(classes=(("builtins", "ValueError"),), message="\x1b[2J", frames=frames)
     lines = str(restore_exception(RESULT, Report(raised)).__cause__).splitlines()
     assert lines[3:-1] == [f"  {frames[0]}", "    fail()", f"  {frames[1]}", r"ValueError: \u001b[2J"]
