@@ -15,6 +15,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures.process import _RemoteTraceback
 from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,10 +42,6 @@ _NO_FILES: Final[dict[Any, Any]] = {}
 _FRAME: Final = re.compile(r'File "(?P<path>.*)", line (?P<line>[0-9]{1,9}), in ')
 
 
-class _RemoteTraceback(Exception):
-    """The text of the worker's traceback."""
-
-
 def attach_copy(error: BaseException, pack: Callable[[object], object]) -> None:
     """Let an exception on the worker keep the arguments and attributes that only ``pack_result`` can send."""
     vars(error).pop(_COPY, None)  # the same instance may be raised again
@@ -62,7 +59,8 @@ def restore_exception(
         raise ValueError(f"task {result.task} did not report an exception")
     error = _restore(report.error, unpack)
     text = escape_text("\n".join(_format_traceback(report.error)))
-    object.__setattr__(error, "__cause__", _RemoteTraceback(f'\n"""\n{text}\n"""'))  # the class may be frozen
+    cause = _RemoteTraceback(f'\n"""\n{text}\n"""')  # type: ignore[arg-type]
+    object.__setattr__(error, "__cause__", cause)  # the class may be frozen
     return error
 
 

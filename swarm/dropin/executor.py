@@ -63,7 +63,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule ``fn(*args, **kwargs)``, and return a future for its result."""
-        if not (is_child() or self._shutdown_thread):
+        if not (is_child() or self._shutdown_thread or process._global_shutdown):
             with self._core_lock:
                 if self._core is None:
                     self._core = self._open_core()

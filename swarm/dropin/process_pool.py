@@ -14,6 +14,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
+from concurrent.futures.process import _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import SimpleNamespace
@@ -200,6 +201,8 @@ def _read_future(finish: Callable[[bool, object], None], future: Future[Any]) ->
     try:
         value = future.result()
     except BaseException as exc:  # noqa: BLE001 -- it is the call's own
+        if isinstance(exc.__cause__, _RemoteTraceback):
+            object.__setattr__(exc, "__cause__", _standard.RemoteTraceback(exc.__cause__.tb))  # it may be frozen
         finish(False, exc.with_traceback(None))
     else:
         finish(True, value)

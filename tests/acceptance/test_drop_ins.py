@@ -139,6 +139,22 @@ with multiprocessing.Pool() as pool:
     assert decode_report(caller.client.task(failed.id).report).error.frames == ('File "<string>", line 5, in __init__',)
 
 
+def test_an_exception_has_the_standard_cause(caller):
+    source = """
+import concurrent.futures, multiprocessing
+with concurrent.futures.ProcessPoolExecutor() as executor, multiprocessing.Pool() as pool:
+    errors = [executor.submit(int, "a").exception()]
+    pool.apply_async(int, "a", error_callback=errors.append).wait()
+print([(type(error.__cause__), "ValueError" in error.__cause__.tb) for error in errors])
+"""
+    caller.compare("-c", source)
+
+
+def test_a_call_is_refused_while_the_interpreter_exits(caller):
+    source = "import atexit, concurrent.futures as futures\natexit.register(futures.ProcessPoolExecutor().submit, int)"
+    assert "cannot schedule new futures after interpreter shutdown" in caller.run(SWARM, "python", "-c", source).stderr
+
+
 def test_a_secret_leaves_only_if_it_is_named(caller):
     source = "import multiprocessing, os\nKEY = os.environ['LAB_TOKEN']\n"
     source += "def f(): return KEY == os.environ['LAB_TOKEN']\nprint(multiprocessing.Pool().apply(f))"
