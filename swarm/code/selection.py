@@ -28,7 +28,7 @@ _IGNORED: Final = "Git ignores it"
 _CREDENTIALS: Final = "it may have credentials"
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
-_INCLUDE_HINT: Final = "If it has no secrets, name it in include=[...]."
+_INCLUDE_HINT: Final = "If it has no secrets, add it to Git, or name it in Pool(include=[...])."
 #: The modules that build tools write, such as setuptools-scm and protoc.
 _GENERATED: Final = re.compile(r"(_+(\w+_)?)?version_*\.py|\w+_pb2(_grpc)?\.py")
 _METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.txt", "top_level.txt")

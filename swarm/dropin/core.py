@@ -168,7 +168,7 @@ class Core:
             future.set_exception(exc)
             return None
         self._place.check(data, f"a call of {name}()")
-        self._send_layers()
+        self._send_layers(name)
         draft = self._draft(name, data, sorted(self._state.own_modules))
         if initializer is not None:
             self._initializer = self._draft(name_function(self._processes.initializer), initializer, None)
@@ -184,7 +184,7 @@ class Core:
         except Exception as exc:  # a fork would not have to pickle it
             raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
 
-    def _send_layers(self) -> None:
+    def _send_layers(self, name: str) -> None:
         if self._place.is_fork:
             return
         try:
@@ -199,6 +199,7 @@ class Core:
             self._unsent.append(Layer(step, ["sys.argv"], []))
         if self._unsent:
             self.count_processes()  # nothing is sent without both consents
+            self._place.find_route(name, self._state, self._get_run())  # nor are the globals of a withheld module
             for layer in self._unsent:
                 self._place.announce(layer, self._state)
             self._layers.append(self._attach(b"".join(layer.data for layer in self._unsent), _MAX_INLINE_LAYER_BYTES))

@@ -20,7 +20,7 @@ from swarm.dropin import runner
 from swarm.dropin.logs import describe_logging
 from swarm.dropin.options import Options
 from swarm.dropin.output import OutputRelay
-from swarm.dropin.restrictions import SecretCheck
+from swarm.dropin.restrictions import NeedsThisMachine, SecretCheck
 from swarm.dropin.routes import LOCAL_HINT, NOTICES, LocalPickledRoute, SentPickledRoute
 from swarm.dropin.settings import list_variables, read_settings
 from swarm.dropin.state import Layer, State
@@ -127,6 +127,9 @@ class OtherMachines(SharedSwarm):
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
             project = _collect(sorted(self._modules | new))
             self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
+        for module in sorted(new & state.own_modules):
+            if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
+                raise NeedsThisMachine(f"a module that is not sent ({module})")
         self._modules.update(new)
         if self._relay is None:
             self._relay = OutputRelay(run.client, run.job)

@@ -172,6 +172,15 @@ def test_options_reach_the_job_and_an_unset_variable_is_named(caller):
     assert "named" in {job.name for job in caller.client.jobs()}
 
 
+def test_the_globals_of_an_ignored_module_stay_here(caller):
+    source = "import multiprocessing, private\ndef f(): return len(private.PIN)\nprint(multiprocessing.Pool().apply(f))"
+    write_files(caller.home / "ignoring", {"main.py": source, "private.py": "PIN = '1234'", ".gitignore": "private.py"})
+    messages, functions = caller.compare("ignoring/main.py")
+    assert "runs on this machine, because its pool uses a module that is not sent (private)" in messages
+    assert "PIN" not in messages
+    assert functions == set()
+
+
 def test_results_are_unpickled_only_from_trusted_workers(caller):
     source = "import multiprocessing, random; print(multiprocessing.Pool().apply(random.Random, [1]).random())"
     assert "--trust-results" in caller.run(SWARM, "python", "-c", source).stderr
