@@ -73,7 +73,7 @@ def fingerprint(
     rows = records.decode()
     lines = rows.split("\n")[:-1]
     outline, item_name = _read_outline(page, rows)
-    visible, own_texts = page.take_text(_MENUS)
+    visible, own_texts = page.take_text_and_parts(_MENUS)
     outline_digest = _digest(*_sort_distinct(lines), *(outline or (visible, images)))
     target = unquote(url.split("/", 3)[3]).lower()
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))

@@ -88,7 +88,11 @@ class HtmlPage:
         """Return a row for one of the results of ``elements``."""
         return HtmlRow(self._tree(_BASE), element, None)
 
-    def take_text(self, without: str = "head") -> tuple[str, list[str]]:
+    def take_text(self) -> str:
+        """Return the text outside scripts and styles. This alters the tree, so a later query parses the page again."""
+        return self.take_text_and_parts("head")[0]
+
+    def take_text_and_parts(self, without: str) -> tuple[str, list[str]]:
         """Return the text outside scripts and styles, and the parts of it that are also outside ``without``.
 
         This alters the tree, so a later query parses the page again.

@@ -142,7 +142,7 @@ class PageData:
         text = self._text  # a reference to self would be a cycle, which keeps the tree in memory
         if not isinstance(page, HtmlPage):
             return NumberContext()
-        return NumberContext(partial(_read_language, page), lambda: HtmlPage(text).take_text()[0])
+        return NumberContext(partial(_read_language, page), lambda: HtmlPage(text).take_text())
 
     @cached_property
     def links(self) -> list[dict[str, str]]:
