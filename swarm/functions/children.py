@@ -6,6 +6,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import attrs
@@ -19,12 +20,14 @@ from swarm.formatting.sizes import format_bytes
 from swarm.functions.launchers import launch_in_program, launch_own
 from swarm.functions.messages import Imported, Offered, Privacy, Setup
 from swarm.functions.output import Output
+from swarm.functions.presence import Activity, Presence, get_activity
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.resources import Machine, Reservations, describe_machine
 from swarm.functions.watch import Limits, Watch
-from swarm.model import Reason
+from swarm.model import JobId, Reason
 from swarm.process.platform import read_resident_bytes
 from swarm.process.settings import ENVIRONMENT_PREFIX
+from swarm.wire import TaskBody
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
 
 __all__: list[str] = []
@@ -33,6 +36,8 @@ __all__: list[str] = []
 MAX_WAIT_S: Final = 2.0
 #: A child that has run calls is stopped after this long without one.
 MAX_IDLE_S: Final = 300.0
+#: While memory allows, there may be this many more children than cores. Each takes some file descriptors.
+MAX_SPARE_CHILDREN: Final = 32
 #: A child is replaced once its memory has doubled since it first ran its functions, and has grown by at least this.
 MIN_GROWTH_BYTES: Final = 200_000_000
 #: Calls can be so short that measuring the memory after each would slow them down.
@@ -81,6 +86,8 @@ class _Child:
     baseline_bytes: int = 0
     measured_at: float = -math.inf
     expires_at: float = math.inf
+    #: The job whose calls it runs, unless it runs those of any.
+    job: JobId | None = None
 
 
 class Children:
@@ -91,6 +98,7 @@ class Children:
     Attributes:
         functions: The functions that the first child found.
         stamps: The first stamp of each module that any child has imported.
+        jobs: The jobs that have had calls here lately.
         watch: Enforces the owner's limits.
     """
 
@@ -100,7 +108,8 @@ class Children:
         self.capacity: Final = machine.capacity
         self.functions: tuple[Offered, ...] = ()
         self.stamps: Final[dict[str, str]] = {}
-        self.watch: Final = Watch(limits, self._is_idle)
+        self.jobs: Final[dict[JobId, Presence]] = {}
+        self.watch: Final = Watch(limits, self)
         self._machine: Final = machine
         self._setup: Final = Setup(tuple(targets), privacy=privacy)
         self._environment: Final = environment
@@ -129,8 +138,47 @@ class Children:
         """Stop each child that has been idle for too long, until cancelled."""
         while True:
             await trio.sleep(MAX_IDLE_S / 10)
-            while expired := [child for child in self._idle if child.expires_at <= trio.current_time()]:
-                await self._evict(expired[0])
+            await self._evict_all(lambda child: child.expires_at <= trio.current_time())
+            for presence in list(self.jobs.values()):
+                if not presence.activities and presence.active_at + MAX_IDLE_S <= trio.current_time():
+                    del self.jobs[presence.job]
+
+    def admit_job(self, task: TaskBody) -> Presence:
+        """Return the presence of a task's job."""
+        if task.job not in self.jobs:
+            self.jobs[task.job] = Presence(task.job, task.code_sender or task.requester)
+        return self.jobs[task.job]
+
+    async def end_job(self, job: JobId, reason: str) -> None:
+        """End a job's calls, builds and processes. Its calls lose no attempt, and its files can then be evicted."""
+        if (presence := self.jobs.pop(job, None)) is not None:
+            for activity in presence.activities:
+                self.watch.kill(activity.process, reason)
+                activity.interrupt(reason)
+            await self.end_idle(self.list_idle(job))
+
+    async def end_idle(self, processes: Sequence[ChildProcess]) -> None:
+        """End idle children, with all of their descendants."""
+        for process in processes:
+            self.watch.kill(process, "it was idle")
+        await self._evict_all(lambda child: child.process in processes)
+
+    def list_idle(self, job: JobId | None = None) -> list[ChildProcess]:
+        """Return all idle children, or those of one job. The least recently used is first."""
+        return [child.process for child in self._idle if job in (None, child.job)]
+
+    def list_busy(self) -> dict[ChildProcess, Activity]:
+        return {one.process: one for presence in self.jobs.values() for one in presence.activities if one.process}
+
+    def list_held(self, *, is_idle: bool) -> set[Path]:
+        return {path for process in (self.list_idle() if is_idle else self.list_busy()) for path in process.held}
+
+    async def vacate(self, directory: Path) -> None:
+        """End the idle children that hold a directory of the cache, and remove the others' links to its files."""
+        idle = self.list_idle()
+        await self.end_idle([one for one in idle if any(path.is_relative_to(directory) for path in one.held)])
+        for process in (*self.list_idle(), *self.list_busy()):
+            await process.unshare(directory)
 
     @asynccontextmanager
     async def borrow(self, needs: Needs) -> AsyncIterator[ChildProcess]:
@@ -146,8 +194,13 @@ class Children:
         await trio.lowlevel.checkpoint_if_cancelled()
         if not await self._reservations.acquire(resources, MAX_WAIT_S if needs.is_managed else math.inf, needs.rank):
             raise TaskDeferred("all child processes are busy", retry_after_s=0.0, site_held=True)
+        activity = get_activity()
+        activity.resources = resources
+        activity.reserved_at = trio.current_time()
         try:
             child = await self._take_idle(needs) or await self._start_another(needs)
+            activity.process = child.process
+            child.job = None if needs.owner is None else activity.presence.job
             try:
                 yield child.process
             except BaseException:
@@ -155,10 +208,8 @@ class Children:
                 raise
             await self._take_back(child, needs)
         finally:
+            activity.release()
             self._reservations.release(resources)
-
-    def _is_idle(self, process: ChildProcess) -> bool:
-        return any(child.process is process for child in self._idle)
 
     async def _take_idle(self, needs: Needs) -> _Child | None:
         def is_usable(child: _Child) -> bool:
@@ -175,7 +226,7 @@ class Children:
 
     async def _take_back(self, child: _Child, needs: Needs) -> None:
         child.process.calls_left -= 1
-        if child.process.is_crowded:
+        if child.process.is_crowded or not child.process.is_running:
             await self._stop(child)
             return
         if not child.process.calls_left or (needs.is_managed and _has_grown(child, needs.function)):
@@ -188,15 +239,19 @@ class Children:
         self._idle.remove(child)
         await self._stop(child)
 
+    async def _evict_all(self, is_chosen: Callable[[_Child], bool]) -> None:
+        while child := next(filter(is_chosen, self._idle), None):
+            await self._evict(child)
+
     async def _stop(self, child: _Child, *, is_graceful: bool = False) -> None:
         self._used_gpus.difference_update(child.gpus)
         await child.process.aclose(is_graceful=is_graceful)
 
-    async def _make_room(self, needs: Needs) -> None:
+    async def _make_room(self) -> None:
         """Stop the idle children that were used least recently, until the others fit beside the running calls."""
         room = self.capacity
-        if needs.start_guest is not None and not room.gpus:  # the watch limits memory, but not that of a GPU
-            room = room.add(ONE_CORE, room.cores)  # or two jobs that take turns would restart each other's children
+        if self.watch.has_spare_memory() and not room.gpus:  # the watch cannot measure the memory of a GPU
+            room = room.add(ONE_CORE, MAX_SPARE_CHILDREN)
         while self._idle:
             total = self._reservations.used
             for child in self._idle:
@@ -206,7 +261,7 @@ class Children:
             await self._evict(self._idle[0])
 
     async def _start_another(self, needs: Needs) -> _Child:
-        await self._make_room(needs)
+        await self._make_room()
         free_gpus = [gpu for gpu in self._machine.gpus if gpu not in self._used_gpus]
         gpus = tuple(free_gpus[: (needs.resources or NO_RESOURCES).gpus])
         variables = self._machine.build_variables(needs.resources, gpus) if needs.is_managed else {}

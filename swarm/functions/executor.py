@@ -66,7 +66,12 @@ class FunctionExecutor:
             call = msgspec.convert(task.spec, Call)
         except msgspec.ValidationError as exc:
             raise TaskFailed(Reason.BAD_SPEC, f"the spec is not a call: {exc}") from exc
-        return Execution(outcomes=(await self._run(call, task, tools),))
+        with self._children.admit_job(task).run(call.function):
+            return Execution(outcomes=(await self._run(call, task, tools),))
+
+    @property
+    def children(self) -> Children:
+        return self._children
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
         return await self._run_in_child(call, task, tools, lambda _: None)

@@ -50,6 +50,8 @@ class ChildProcess:
         kill_reason: The limit that it was killed for, if any.
         stamps: The stamps that it has reported, and that have not been checked yet.
         environment: The report of its last failed import, if it runs sent code.
+        held: Paths in the worker's cache that it needs between calls. Add each while its entry is open. The cache
+            evicts such an entry last, only while the process is idle, and ends the process first.
     """
 
     max_frame_bytes: float = math.inf
@@ -64,6 +66,7 @@ class ChildProcess:
         self.stamps: dict[str, str] = {}
         self.environment: EnvironmentReport | None = None
         self.kill_reason: str | None = None
+        self.held: set[Path] = set()
         self._output = output
         self._keeps_files = keeps_files
         #: The temporary directory of the current or next call, and those in which first calls have left files.
@@ -111,6 +114,9 @@ class ChildProcess:
     async def share(self, request: Request) -> Request:
         """Make a call's inputs readable, and return the request with the paths at which the process finds them."""
         return request
+
+    async def unshare(self, directory: Path) -> None:
+        """Undo ``share`` for the inputs in a directory, which no call is using."""
 
     def open_returned(self, path: Path) -> contextlib.AbstractContextManager[Path]:
         """Return a context with the path at which the worker finds a file that the process has returned."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Mapping, Set
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence, Set
+from typing import Final, Protocol
 
 import attrs
 import psutil
@@ -16,11 +16,17 @@ import structlog
 import trio
 
 from swarm.formatting.sizes import format_bytes
+from swarm.functions.presence import Activity, get_activity
 from swarm.functions.process import ChildProcess
+from swarm.process.platform import confine_to_cpus
 
 __all__: list[str] = []
 
 CHECK_INTERVAL_S: Final = 0.2
+#: Without limits, the measurements are only shown.
+DISPLAY_INTERVAL_S: Final = 1.0
+#: With less than this fraction of the machine's memory available, no spare children are kept.
+MIN_AVAILABLE_SHARE: Final = 0.2
 
 log = structlog.get_logger()
 
@@ -31,9 +37,24 @@ class Limits:
 
     Attributes:
         memory_bytes: The resident memory of all children together.
+        cpus: The processors that they may use.
     """
 
     memory_bytes: int | None = None
+    cpus: frozenset[int] | None = None
+
+
+class Watched(Protocol):
+    """The part of ``Children`` that the watch uses."""
+
+    @property
+    def size(self) -> int: ...
+
+    def list_idle(self) -> list[ChildProcess]: ...
+
+    def list_busy(self) -> dict[ChildProcess, Activity]: ...
+
+    async def end_idle(self, processes: Sequence[ChildProcess]) -> None: ...
 
 
 class ProcessTree:
@@ -45,6 +66,7 @@ class ProcessTree:
 
     def __init__(self, pid: int) -> None:
         self.processes: dict[int, psutil.Process] = {}
+        self.memory_bytes = 0
         self._leader: Final = pid
         self._seen: Set[int] = frozenset()
 
@@ -74,6 +96,14 @@ class ProcessTree:
                 total_bytes += read_bytes(process)
         return total_bytes
 
+    def measure_cores(self) -> float:
+        """Return the cores that it has kept busy since the last call of this method."""
+        percent = 0.0
+        for process in self.processes.values():
+            with contextlib.suppress(psutil.Error):
+                percent += process.cpu_percent()
+        return percent / 100
+
     def kill(self) -> None:
         for process in self.processes.values():
             with contextlib.suppress(psutil.Error):  # psutil also refuses if another process has taken the ID
@@ -81,69 +111,91 @@ class ProcessTree:
 
 
 class Watch:
-    """Kills the children that exceed the limits.
+    """Measures the children, and kills those that exceed the limits."""
 
-    Args:
-        is_idle: Returns whether a child can be killed without failing a call.
-    """
-
-    def __init__(self, limits: Limits, is_idle: Callable[[ChildProcess], bool]) -> None:
-        self._limits: Final = limits
-        self._is_idle: Final = is_idle
-        self._trees: dict[ChildProcess, ProcessTree] = {}
+    def __init__(self, limits: Limits, children: Watched) -> None:
+        self.limits: Final = limits
+        self.trees: dict[ChildProcess, ProcessTree] = {}
+        self._children: Final = children
 
     def add(self, child: ChildProcess) -> None:
-        """Watch a child until it is closed."""
-        if child.launched_pid is not None and self._limits != Limits():
-            self._trees[child] = ProcessTree(child.launched_pid)
+        """Watch a new child until it is closed."""
+        get_activity().process = child
+        if child.launched_pid is not None:
+            self.trees[child] = ProcessTree(child.launched_pid)
+
+    def has_spare_memory(self) -> bool:
+        """Return whether idle children may stay beside a new one. That needs a limit, at which they are ended."""
+        if self.limits.memory_bytes is None:
+            return False
+        machine = psutil.virtual_memory()
+        return bool(machine.available > MIN_AVAILABLE_SHARE * machine.total)
 
     async def run(self) -> None:
-        """Enforce the limits, if there are any, until cancelled."""
-        while self._limits != Limits():
-            await trio.sleep(CHECK_INTERVAL_S)
-            self._trees = {child: tree for child, tree in self._trees.items() if child.is_running}
-            if self._trees:
-                scratch = {child: child.measure_scratch() for child in self._trees}
-                memory = await trio.to_thread.run_sync(self._measure, dict(self._trees), sum(scratch.values()))
+        """Measure the children and enforce the limits, until cancelled."""
+        while True:
+            await trio.sleep(DISPLAY_INTERVAL_S if self.limits == Limits() else CHECK_INTERVAL_S)
+            self.trees = {child: tree for child, tree in self.trees.items() if child.is_running}
+            if self.trees:
+                scratch = {child: child.measure_scratch() for child in self.trees}
+                memory = await trio.to_thread.run_sync(self._measure, dict(self.trees), sum(scratch.values()))
+                for child, size_bytes in memory.items():
+                    self.trees[child].memory_bytes = size_bytes + scratch[child]
                 self._limit_processes()
-                self._limit_memory({child: memory[child] + scratch[child] for child in memory if child.is_running})
+                if self.limits.memory_bytes is not None:
+                    await self._limit_memory(self.limits.memory_bytes)
 
     def _measure(self, trees: Mapping[ChildProcess, ProcessTree], scratch_bytes: int) -> dict[ChildProcess, int]:
         """Update the trees, and return their memory in bytes, without their scratch space."""
         pids = frozenset(psutil.pids())
         for tree in trees.values():
             tree.update(pids)
+            if self.limits.cpus is not None:  # some libraries reset the affinity that they inherit
+                confine_to_cpus(tree.processes, self.limits.cpus)
         memory = {child: tree.measure_memory(_read_resident_bytes) for child, tree in trees.items()}
-        if self._limits.memory_bytes is not None and sum(memory.values()) + scratch_bytes > self._limits.memory_bytes:
+        if self.limits.memory_bytes is not None and sum(memory.values()) + scratch_bytes > self.limits.memory_bytes:
             memory = {child: tree.measure_memory(_read_proportional_bytes) for child, tree in trees.items()}
         return memory
 
     def _limit_processes(self) -> None:
         """Enforce a sandbox's limit where the kernel does not, as for the superuser."""
-        for child, tree in self._trees.items():
+        for child, tree in self.trees.items():
             if len(tree.processes) > child.max_processes:
-                self._kill(child, f"it had more than {child.max_processes} processes")
+                self._kill_offender(child, f"it had more than {child.max_processes} processes")
 
-    def _limit_memory(self, memory: Mapping[ChildProcess, int]) -> None:
-        """Kill the largest child if there is too little memory. Idle children go first, if that is enough."""
-        limit_bytes = self._limits.memory_bytes
-        total_bytes = sum(memory.values())
-        if limit_bytes is None or total_bytes <= limit_bytes:
+    async def _limit_memory(self, limit_bytes: int) -> None:
+        """End idle children if that frees enough memory, and otherwise the child furthest above its reservation."""
+        memory = {child: tree.memory_bytes for child, tree in self.trees.items() if child.is_running}
+        idle = [child for child in self._children.list_idle() if child in memory]
+        ended = []
+        while idle and sum(memory.values()) > limit_bytes:
+            ended.append(idle.pop(0))
+            del memory[ended[-1]]
+        if sum(memory.values()) <= limit_bytes:
+            await self._children.end_idle(ended)
             return
-        candidates = [child for child in memory if self._is_idle(child)]
-        if total_bytes - sum(memory[child] for child in candidates) > limit_bytes:
-            candidates = list(memory)
-        largest = max(candidates, key=memory.__getitem__)
-        self._kill(
-            largest,
+        calls = self._children.list_busy()
+        reserved = {child: call.resources.memory_bytes for child, call in calls.items()}
+        child = max(memory, key=lambda child: memory[child] - reserved.get(child, 0))
+        reason = (
             f"the worker's functions together exceeded its --max-memory of {format_bytes(limit_bytes)}; "
-            f"this process used {format_bytes(memory[largest])}",
+            f"this process used {format_bytes(memory[child])}"
         )
+        self._kill_offender(child, reason)
+        if (call := calls.get(child)) is not None:
+            share_bytes = reserved[child] or limit_bytes * call.resources.cores / self._children.size
+            if memory[child] <= share_bytes:  # its neighbours have taken the memory
+                call.interrupt(reason)
 
-    def _kill(self, child: ChildProcess, reason: str) -> None:
+    def _kill_offender(self, child: ChildProcess, reason: str) -> None:
         log.warning("child_killed", reason=reason)
-        child.kill_reason = reason
-        self._trees[child].kill()
+        self.kill(child, reason)
+
+    def kill(self, child: ChildProcess | None, reason: str) -> None:
+        """Kill a child and its descendants, if it is watched."""
+        if child is not None and child in self.trees:
+            child.kill_reason = reason
+            self.trees[child].kill()
 
 
 def _read_resident_bytes(process: psutil.Process) -> int:

@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +42,20 @@ def count_cores() -> int:
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     quota = read_cpu_quota()
     return cores if quota is None else min(cores, math.ceil(quota))
+
+
+def choose_cpus(count: int) -> frozenset[int] | None:
+    """Return some of the processors that this process may use, or None if the system has no CPU affinity."""
+    return frozenset(sorted(os.sched_getaffinity(0))[-count:]) if _IS_LINUX else None
+
+
+def confine_to_cpus(pids: Iterable[int], cpus: frozenset[int]) -> None:
+    """Keep every thread of some processes, and what they start later, on the processors from ``choose_cpus``."""
+    for pid in pids:
+        with contextlib.suppress(OSError):  # it has exited
+            for thread in map(int, os.listdir(f"/proc/{pid}/task")):
+                if not os.sched_getaffinity(thread) <= cpus:
+                    os.sched_setaffinity(thread, cpus)
 
 
 def read_cpu_quota(filesystem: Path = Path("/")) -> float | None:

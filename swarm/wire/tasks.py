@@ -208,6 +208,8 @@ class TaskBody(Response, frozen=True):
     is_isolated: bool = False
     #: The call may be spot-checked, and the root ignores the bits of NaNs. A root before 0.4.0 compares them.
     ignores_nan_bits: bool = False
+    #: The requester of a call without code, which the worker shows to its owner.
+    requester: str | None = None
 
     @property
     def url(self) -> str:

@@ -9,13 +9,13 @@ from typing import Final
 
 import structlog
 
-from swarm.content.calls import CODE_KIND, LOCAL_KIND
+from swarm.content.calls import CODE_KIND, KIND_PREFIX, LOCAL_KIND
 from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.registry import Executors, load_executors
 from swarm.functions.children import Children, open_children, remove_secrets
-from swarm.functions.executor import LocalExecutor, build_executors
+from swarm.functions.executor import FunctionExecutor, LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
 from swarm.functions.watch import Limits
 from swarm.process.platform import count_cores, read_memory_limit
@@ -66,6 +66,14 @@ async def open_executors(
             _check_count(len(functions), MAX_KINDS - (len(executors) - len(functions)))
             _print_functions(children, say)
         yield executors
+
+
+def find_children(executors: Executors) -> Children | None:
+    """Return the child processes of a worker that runs functions."""
+    for kind in executors:
+        if kind.startswith(KIND_PREFIX) and isinstance(executor := executors.get(kind), FunctionExecutor):
+            return executor.children
+    return None
 
 
 def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:

@@ -264,7 +264,7 @@ class WorkerSettings:
         unit="one per core",
     )
     max_memory_bytes: int | None = setting(
-        "memory limit for all processes that run functions together, such as 4GB; above it, the largest is killed",
+        "memory limit for all processes that run functions together, such as 4GB; above it, one is killed",
         option="max-memory",
         default=None,
         parse=bytes_size,

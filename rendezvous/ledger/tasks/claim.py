@@ -29,7 +29,7 @@ from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import check_paused
 from rendezvous.policy.rate_limit import effective_rate
-from swarm.content.calls import CODE_KIND, LOCAL_KIND
+from swarm.content.calls import CODE_KIND, LOCAL_KIND, is_call
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
@@ -276,6 +276,8 @@ def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
     task = task_body(row, body, signed=tx.settings.signs_all or row.reward_wei != "0")
     if task.kind == CODE_KIND and tx.rule_cache.check_code_sender(task.kind, row.owner) is None:
         task = replace(task, code_sender=row.owner)
+    elif is_call(task.kind, has_urls=bool(task.urls)):
+        task = replace(task, requester=row.owner)
     if task.spec.get("is_compared"):
         task = replace(task, ignores_nan_bits=True)
     return attach_secrets(tx, row, task)

@@ -78,6 +78,7 @@ class CodeExecutor(FunctionExecutor):
     def start(self, cache: InputCache, withdraw_label: Callable[[str], None], api: OutputApi) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
+        cache.holders = self._children
         self._environments = Environments(
             cache, self._variables, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version)
         )
@@ -159,6 +160,7 @@ class CodeExecutor(FunctionExecutor):
         except OSError:
             delete_tree(directory)
             raise
+        child.held.update((environment.path, tree))
         self._children.watch.add(child)
         try:
             await child.start()

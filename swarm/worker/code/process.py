@@ -81,7 +81,9 @@ class GuestProcess(ChildProcess):
     ) -> None:
         self.capture: Final = capture
         self._own_directory: Final = directory
-        self._inputs: set[str] = set()
+        #: The source of each linked input, by the name of its directory.
+        self._inputs: dict[str, bytes] = {}
+        self._linking: Final = trio.Lock()
         self._files, interpreter, scratch = self._lay_out(environment)
         variables = {
             **list_loader_variables(),
@@ -117,7 +119,8 @@ class GuestProcess(ChildProcess):
         paths = {path for _, path in request.files} | set(filter(None, [request.arguments_path]))
         links = {path: _name_link(path) for path in paths}
         if paths or self._inputs:
-            await trio.to_thread.run_sync(self._link_inputs, links)
+            async with self._linking:
+                await trio.to_thread.run_sync(self._link_inputs, links)
 
         def get_inner(path: bytes) -> bytes:
             return os.fsencode(self._files / "inputs" / links[path])
@@ -128,10 +131,16 @@ class GuestProcess(ChildProcess):
             files=tuple((file, get_inner(path)) for file, path in request.files),
         )
 
+    async def unshare(self, directory: Path) -> None:
+        async with self._linking:
+            kept = [path for path in self._inputs.values() if directory not in Path(os.fsdecode(path)).parents]
+            if len(kept) < len(self._inputs):
+                await trio.to_thread.run_sync(self._link_inputs, {path: _name_link(path) for path in kept})
+
     def _link_inputs(self, links: Mapping[bytes, PurePath]) -> None:
         directory = self._own_directory / "inputs"
-        wanted = {link.parts[0] for link in links.values()}
-        for name in self._inputs - wanted:
+        wanted = {link.parts[0]: path for path, link in links.items()}
+        for name in self._inputs.keys() - wanted.keys():
             delete_tree(directory / name)
         for path, link in links.items():
             if link.parts[0] not in self._inputs:

@@ -16,10 +16,10 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 import structlog
@@ -30,6 +30,7 @@ from swarm.content.cid import parse_cid
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
+from swarm.functions.presence import get_activity
 from swarm.model import Cid
 from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
@@ -53,6 +54,14 @@ _WORKSPACE_PREFIX: Final = "work-"
 _Stamp = tuple[int, int, int]
 #: Downloads the missing leaves of a file.
 Download = Callable[[BlockFile, RootSource], Awaitable[None]]
+
+
+class Holders(Protocol):
+    """The processes that use entries between calls."""
+
+    def list_held(self, *, is_idle: bool) -> set[Path]: ...
+
+    async def vacate(self, directory: Path) -> None: ...
 
 
 @attrs.define(eq=False)
@@ -116,6 +125,7 @@ class InputCache:
         result_bytes: Callable[[], int],
         evict_results: Callable[[], Awaitable[None]],
     ) -> None:
+        self.holders: Holders | None = None
         self._directory = directory.absolute()
         self._max_bytes = max_bytes
         self._result_bytes = result_bytes
@@ -143,6 +153,10 @@ class InputCache:
         """Return the space that an input is known to need."""
         entry = self._entries.get(ref.cid)
         return ref.size_bytes if entry is None else ref.size_bytes + entry.tree_bytes
+
+    def measure_entries(self, keys: Iterable[str]) -> int:
+        entries = filter(None, map(self._entries.get, keys))
+        return sum(entry.size_bytes + entry.reserved_bytes for entry in entries)
 
     def check_size(self, size_bytes: int) -> None:
         """Fail the attempt if inputs of this total size can never fit."""
@@ -187,8 +201,7 @@ class InputCache:
         key = _WORKSPACE_PREFIX + name
         async with self._admitting:
             entry = self._entries.setdefault(key, _Entry(self._directory / key, 0))
-            self._entries.move_to_end(key)
-            entry.users += 1
+            self._use(key)
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             entry.directory.mkdir(exist_ok=True)
@@ -230,8 +243,7 @@ class InputCache:
             entry = self._entries[ref.cid]
             if entry.size_bytes != ref.size_bytes:
                 raise TaskDeferred("another task declares a different size for an input", retry_after_s=BUSY_WAIT_S)
-            self._entries.move_to_end(ref.cid)
-            entry.users += 1
+            self._use(ref.cid)
             return entry
 
     async def _unpack(self, entry: _Entry, name: str) -> Tree:
@@ -258,6 +270,11 @@ class InputCache:
             entry.reserved_bytes = entry.tree_bytes
             self.total_bytes += entry.reserved_bytes
 
+    def _use(self, key: str) -> None:
+        self._entries.move_to_end(key)
+        self._entries[key].users += 1
+        get_activity().presence.cached.add(key)
+
     def _release(self, entry: _Entry) -> None:
         entry.users -= 1
         with contextlib.suppress(OSError):
@@ -283,10 +300,25 @@ class InputCache:
             raise TaskDeferred("the worker's disk space is in use by other tasks", retry_after_s=BUSY_WAIT_S)
 
     async def _evict_while(self, is_needed: Callable[[], bool]) -> None:
-        while is_needed() and (cid := next((cid for cid, entry in self._entries.items() if not entry.users), None)):
+        while is_needed() and (cid := self._choose_unused()):
             await self._delete(cid)
 
+    def _choose_unused(self) -> Cid | None:
+        """Return the next entry to evict. Those that cost an idle process its life come last."""
+        busy = self._list_held(is_idle=False)
+        for kept in (busy | self._list_held(is_idle=True), busy):
+            for key, entry in self._entries.items():
+                if not entry.users and key not in kept:
+                    return key
+        return None
+
+    def _list_held(self, *, is_idle: bool) -> set[str]:
+        paths = set() if self.holders is None else self.holders.list_held(is_idle=is_idle)
+        return {path.relative_to(self._directory).parts[0] for path in paths}
+
     async def _delete(self, cid: Cid) -> None:
+        if self.holders is not None:
+            await self.holders.vacate(self._entries[cid].directory)
         await trio.to_thread.run_sync(_delete_entry, self._entries[cid].directory)
         entry = self._entries.pop(cid)
         self.total_bytes -= entry.size_bytes + entry.reserved_bytes

@@ -23,6 +23,7 @@ import trio
 from swarm.content.cid import LEAF_BYTES
 from swarm.errors import ClosedError, SwarmError, UnreachableError
 from swarm.executors.base import TaskDeferred, TaskFailed
+from swarm.functions.presence import get_activity
 from swarm.model import Cid
 from swarm.net.backoff import backoff
 from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
@@ -145,6 +146,7 @@ class Download:
         await self._file.write(cid, block)
         self._received_bytes[counter] += len(block)
         self._on_received(len(block))
+        get_activity().presence.downloaded_bytes += len(block)
         if self._traffic is not None:
             await self._traffic.receive(len(block), prepaid_bytes=0.0)
         if not self._file.missing:

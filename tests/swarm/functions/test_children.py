@@ -25,6 +25,7 @@ from swarm.functions.executor import SourceChanged, build_executors
 from swarm.functions.launchers import launch_own
 from swarm.functions.process import ChildProcess
 from swarm.functions.resources import THREAD_VARIABLES, Reservations
+from swarm.functions.watch import Limits
 from swarm.wire.workers import NO_RESOURCES, Resources
 from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline, list_processes
@@ -38,6 +39,7 @@ class Caller:
     """Runs calls through their executors, and keeps results and inputs in memory and in a directory."""
 
     def __init__(self, children, directory):
+        self.children = children
         self.executors = build_executors(children)
         self._contents = {}
         self._directory = directory
@@ -273,18 +275,18 @@ async def test_small_call_waits_behind_a_large_one(autojump_clock):
     assert reservations.used == NO_RESOURCES
 
 
-async def test_two_jobs_with_sent_code_keep_their_children_on_one_core():
+async def test_jobs_with_sent_code_keep_their_children_on_one_core():
     async def start_guest(_variables):
         return ChildProcess(partial(launch_own, os.environ))
 
     started = []
-    async with open_children([SAMPLES], 1, {**os.environ, "CUDA_VISIBLE_DEVICES": ""}) as children:
+    async with open_children([SAMPLES], 1, {**os.environ, "CUDA_VISIBLE_DEVICES": ""}, limits=Limits(memory_bytes=10**9)) as children:
         for job in "ababca":
             async with children.borrow(Needs(function="f", owner=job, start_guest=start_guest)) as child:
                 if child.owner is None:
                     child.owner = job
                     started.append(job)
-    assert started == ["a", "b", "c", "a"]
+    assert started == ["a", "b", "c"]
 
 
 async def test_child_is_replaced_when_it_grows_or_stays_idle(tmp_path, mock_clock):

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from swarm.errors import ConfigurationError
+from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.functions.child import NICENESS
 from swarm.functions.children import open_children
 from swarm.functions.watch import CHECK_INTERVAL_S, Limits, ProcessTree
@@ -95,6 +96,45 @@ async def test_memory_limit_fails_only_the_largest_call(tmp_path, module):
     assert failure.reason == "crashed"
     assert "was killed because the worker's functions together exceeded its --max-memory of 300 MB" in failure.detail
     assert len(results) == 1
+
+
+@pytest.mark.parametrize(("size", "error"), [(2, TaskDeferred), (4, TaskFailed)], ids=["within its share", "above it"])
+async def test_a_call_within_its_reservation_outlives_a_smaller_one(tmp_path, module, size, error):
+    gate = tmp_path / "gate"
+    async with open_caller(tmp_path, module, size=size, limits=LIMITS) as call, trio.open_nursery() as nursery:
+        nursery.start_soon(lambda: call("guest.hold", 200 * MB, str(gate), resources=Resources(1, 260 * MB, 0)))
+        await wait_until((tmp_path / "gate.started").exists)
+        with pytest.raises(error, match="--max-memory"):
+            await call("guest.hold", 100 * MB, str(tmp_path / "never"))
+        gate.touch()
+
+
+async def test_idle_children_stay_while_memory_allows(tmp_path, module):
+    async with open_caller(tmp_path, module, limits=LIMITS) as call:
+
+        def hold(number, size_bytes):  # each reservation needs another child
+            return call("guest.hold", size_bytes, resources=Resources(1, number, 0))
+
+        pids = [await hold(number, 50 * MB) for number in range(3)]
+        assert [await hold(number, 0) for number in range(3)] == pids
+        await hold(2, 120 * MB)
+        await wait_until(lambda: has_exited(pids[0]))
+        assert await hold(2, 0) == pids[2]
+
+
+async def test_ending_a_job_releases_its_calls_and_ends_its_idle_children(tmp_path, module):
+    async def run_long_call():
+        with pytest.raises(TaskDeferred, match="unwanted"):
+            await call("guest.hold", 0, str(tmp_path / "gate"))
+
+    async with open_caller(tmp_path, module, size=2) as call, trio.open_nursery() as nursery:
+        idle = await call("guest.hold", 0, max_calls_per_child=9)
+        nursery.start_soon(run_long_call)
+        await wait_until((tmp_path / "gate.started").exists)
+        (presence,) = call.children.jobs.values()
+        assert presence.core_s > presence.past_core_s > 0
+        await call.children.end_job(presence.job, "unwanted")
+        assert has_exited(idle)
 
 
 async def test_idle_child_is_killed_instead_of_a_larger_busy_one(tmp_path, module):

@@ -1,0 +1,107 @@
+"""Each job's presence on a worker: its calls, builds, processes, downloads and cached files.
+
+Work for a job runs in an ``Activity``. The code that it reaches finds that in a context variable, and charges its job.
+``Children.jobs`` has the presences, and ``Children.end_job`` ends one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from contextvars import ContextVar
+from typing import Final
+
+import attrs
+import trio
+
+from swarm.executors.base import TaskDeferred
+from swarm.functions.process import ChildProcess
+from swarm.model import JobId
+from swarm.wire.workers import ONE_CORE, Resources
+
+__all__: list[str] = []
+
+#: The longest time for which a worker takes no tasks after it has interrupted one.
+INTERRUPTED_WAIT_S: Final = 10.0
+
+current_activity: Final[ContextVar[Activity | None]] = ContextVar("current_activity", default=None)
+
+
+@attrs.define(eq=False)
+class Activity:
+    """A call, or the build of an environment.
+
+    Attributes:
+        function: The function that is called, or that needs the environment.
+        process: The child that a call is starting or using.
+        reserved_at: The time since which a call holds ``resources``, or None while it holds none.
+    """
+
+    presence: Presence
+    function: str
+    is_build: bool = False
+    process: ChildProcess | None = None
+    resources: Resources = ONE_CORE
+    reserved_at: float | None = None
+    started_at: float = attrs.field(factory=trio.current_time)
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    interruption: str = ""
+
+    @property
+    def core_s(self) -> float:
+        return 0.0 if self.reserved_at is None else (trio.current_time() - self.reserved_at) * self.resources.cores
+
+    def interrupt(self, reason: str) -> None:
+        """Kill its processes. A call returns to the queue without using an attempt."""
+        self.interruption = reason
+        self.scope.cancel()
+
+    def release(self) -> None:
+        """Record that a call has returned its child and its resources."""
+        self.presence.past_core_s += self.core_s
+        self.process = None
+        self.reserved_at = None
+
+
+@attrs.define(eq=False)
+class Presence:
+    """What one job has and does on a worker. It is forgotten some minutes after its last activity.
+
+    Attributes:
+        requester: None if the root has not named it.
+        cached: The keys of the inputs and workspaces that it has opened. Other jobs may share them.
+    """
+
+    job: JobId
+    requester: str | None
+    activities: list[Activity] = attrs.field(factory=list)
+    cached: set[str] = attrs.field(factory=set)
+    downloaded_bytes: int = 0
+    past_core_s: float = 0.0
+    active_at: float = attrs.field(factory=trio.current_time)
+
+    @property
+    def core_s(self) -> float:
+        """The core-seconds that its calls have reserved, including those that failed or are running."""
+        return self.past_core_s + sum(activity.core_s for activity in self.activities)
+
+    @contextlib.contextmanager
+    def run(self, function: str, *, is_build: bool = False) -> Iterator[Activity]:
+        """Run an activity in the context, and raise ``TaskDeferred`` if it is interrupted."""
+        activity = Activity(self, function, is_build)
+        self.activities.append(activity)
+        token = current_activity.set(activity)
+        try:
+            with activity.scope:
+                yield activity
+        finally:
+            current_activity.reset(token)
+            self.activities.remove(activity)
+            self.active_at = trio.current_time()
+        if activity.scope.cancelled_caught:
+            raise TaskDeferred(activity.interruption, retry_after_s=INTERRUPTED_WAIT_S)
+
+
+def get_activity() -> Activity:
+    """Return the current activity. Outside of any, as in a plugin's task, return one that belongs to no job."""
+    return current_activity.get() or Activity(Presence("", None), "")
