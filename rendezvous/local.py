@@ -15,7 +15,6 @@ import msgspec
 
 from rendezvous.api.operator.workers import sync_trusted_workers
 from rendezvous.api.resources import ApiServer
-from rendezvous.crawler.logins import Logins
 from rendezvous.ledger.models.admin_ops import Pause, RevokeLeases
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope, pauses_of
@@ -26,6 +25,7 @@ from rendezvous.settings import RootSettings
 from rendezvous.wiring import OPERATOR
 from swarm.errors import SwarmError
 from swarm.model import JobId, TaskId
+from swarm.process.lazy import lazy_instance
 from swarm.protocol.membership import JobRequest, JoinResponse, Program
 from swarm.web.agent import trusted_cas, user_agent
 
@@ -113,7 +113,8 @@ class ProgramServer:
             store=RobotsStore(ledger),
             signer=self._server.robots.access.signer,
         )
-        return attrs.evolve(self._server, robots=robots, logins=Logins(ledger, robots))
+        logins = lazy_instance("rendezvous.crawler.logins:Logins", ledger, robots)
+        return attrs.evolve(self._server, robots=robots, logins=logins)
 
     async def _remove(self, member: LocalProgram) -> None:
         async with self._lock:

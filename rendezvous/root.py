@@ -28,7 +28,7 @@ from rendezvous.address_watch import AddressWatch
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.descriptors import WANTED_DESCRIPTORS
-from rendezvous.api.families.page import run_after_first_page
+from rendezvous.api.families.steps import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.requester.outputs import check_allowed_outputs
@@ -374,11 +374,11 @@ def _list_acting_services(
     """Return the services that change jobs or contact others by themselves, which a copy for inspection omits."""
     is_paid = server.publisher.charter.ethereum is not None
     scheduler = Scheduler(
-        server.ledger, server.alerts, server.schedules_changed, paid=is_paid, review=server.fields.review
+        server.ledger, server.alerts, server.schedules_changed, paid=is_paid, review=server.review_job
     )
     services = [
         server.cleanup.run(location, retention_s=settings.retention),
-        run_after_first_page(server.ledger, server.fields.run),
+        run_after_first_page(server.ledger, lambda event: server.fields.run(event)),  # noqa: PLW0108 -- it is lazy
         scheduler.run(),
         Deliverer(server, directory.path / "exports.tmp").run(),
         follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),

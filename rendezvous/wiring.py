@@ -41,14 +41,9 @@ from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer, get_no_price
 from rendezvous.api.sockets import add_public_address
 from rendezvous.api.stalls import update_stall_alerts
-from rendezvous.crawler.preview import Previews
-from rendezvous.crawler.quality.baselines import Baselines
-from rendezvous.crawler.quality.field_guard import FieldGuard
-from rendezvous.crawler.quality.recheck import Rechecks
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
-from rendezvous.ledger.crawler.operations import KIND as CRAWL_KIND
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
@@ -62,7 +57,8 @@ from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore
 from swarm.errors import SwarmError
-from swarm.model import Role
+from swarm.model import CRAWL_KIND, Role
+from swarm.process.lazy import lazy_instance
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.transfer import origin_of
@@ -192,7 +188,7 @@ async def build_server(
         },
     )
     rules_of = partial(_get_cached_rules, robots)
-    baselines = Baselines(ledger, store)
+    baselines = lazy_instance("rendezvous.crawler.quality.baselines:Baselines", ledger, store)
     if settings.mode == "assign":
         waker: Waker = Assigner(
             ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic, baselines=baselines
@@ -247,15 +243,21 @@ async def build_server(
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
         watch=monitor,
-        fields=FieldGuard(
+        fields=lazy_instance(
+            "rendezvous.crawler.quality.field_guard:FieldGuard",
             ledger,
             store,
             alerts,
-            Rechecks(ledger, lambda: charter.ethereum is None and CRAWL_KIND in fleet.kinds()),
+            lazy_instance(
+                "rendezvous.crawler.quality.recheck:Rechecks",
+                ledger,
+                lambda: charter.ethereum is None and CRAWL_KIND in fleet.kinds(),
+            ),
         ),
         tiers=frozenset(settings.tier_shares),
         key_directory=None if charter.signer is None else KeyDirectory(charter.signer, ledger),
-        previews=Previews(
+        previews=lazy_instance(
+            "rendezvous.crawler.preview:Previews",
             allow_private=settings.allow_private,
             allow_unresolved=settings.allow_unresolved,
             contact=settings.contact,

@@ -258,6 +258,7 @@ class Reason(enum.StrEnum):
 PURPOSES: Final = ("search", "ai-input", "ai-train")
 #: The built-in task kinds whose spec may have a ``purpose``. For other kinds, that key is the plugin's own.
 PURPOSE_KINDS: Final = ("fetch", "scrape", "crawl-page")
+CRAWL_KIND: Final = "crawl-page"
 
 #: The task completed, but another task in the crawl fetched the same page. Its rows are omitted.
 DUPLICATE: Final = "duplicate"

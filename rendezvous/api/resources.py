@@ -6,7 +6,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 import structlog
@@ -33,12 +33,7 @@ from rendezvous.api.live_output import LiveBuffers
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
 from rendezvous.api.readiness import Readiness
-from rendezvous.api.reports import JobReports
 from rendezvous.api.throughput import ThroughputMeter
-from rendezvous.crawler.logins import Logins
-from rendezvous.crawler.preview import Previews
-from rendezvous.crawler.quality.baselines import Baselines
-from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -49,7 +44,15 @@ from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
 from swarm.eth.gas import GasPrice
 from swarm.jobs.report import JobReport
-from swarm.model import Address, Refusal, Wei
+from swarm.model import Address, JobId, Refusal, Wei
+from swarm.process.lazy import lazy_instance
+
+if TYPE_CHECKING:
+    from rendezvous.api.reports import JobReports
+    from rendezvous.crawler.logins import Logins
+    from rendezvous.crawler.preview import Previews
+    from rendezvous.crawler.quality.baselines import Baselines
+    from rendezvous.crawler.quality.field_guard import FieldGuard
 
 log = structlog.get_logger()
 
@@ -168,13 +171,21 @@ class ApiServer:
     allowed_outputs: tuple[AllowedOutput, ...] = ()
     webhook: Webhook | None = None
     uploads: PendingUploads = attrs.field(factory=PendingUploads)
-    logins: Logins = attrs.Factory(lambda self: Logins(self.ledger, self.robots), takes_self=True)
+    logins: Logins = attrs.Factory(
+        lambda self: lazy_instance("rendezvous.crawler.logins:Logins", self.ledger, self.robots), takes_self=True
+    )
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
     evidence: AsyncCache[JobReport] = attrs.field(factory=lambda: AsyncCache(ttl_s=REPORT_TTL_S, clock=time.monotonic))
     reports: JobReports = attrs.Factory(
-        lambda self: JobReports(self.ledger, self.store, self.fields, self.evidence), takes_self=True
+        lambda self: lazy_instance(
+            "rendezvous.api.reports:JobReports", self.ledger, self.store, self.fields, self.evidence
+        ),
+        takes_self=True,
     )
-    baselines: Baselines = attrs.Factory(lambda self: Baselines(self.ledger, self.store), takes_self=True)
+    baselines: Baselines = attrs.Factory(
+        lambda self: lazy_instance("rendezvous.crawler.quality.baselines:Baselines", self.ledger, self.store),
+        takes_self=True,
+    )
     money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)
     throughput: ThroughputMeter = attrs.Factory(lambda self: ThroughputMeter(self.wall()), takes_self=True)
     accept_tunnel: Callable[[socket.socket, str], None] | None = None
@@ -189,6 +200,10 @@ class ApiServer:
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""
         return self if worker is None else self.by_worker.get(worker.address, self)
+
+    async def review_job(self, job: JobId) -> None:
+        """Bring a job's warnings up to date. Unlike ``fields.review``, this loads the crawler only when called."""
+        await self.fields.review(job)
 
     def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""

@@ -21,8 +21,6 @@ from msgspec.structs import replace
 from rendezvous.ledger import accounts, admin, code_senders, progress, recovery, rollback, sweep, timeline, trust
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
-from rendezvous.ledger.crawler import operations as crawl
-from rendezvous.ledger.crawler.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.jobs import deletion, deliveries, inputs, schedules
 from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
@@ -42,9 +40,11 @@ from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
 from swarm.errors import LedgerUnavailable
-from swarm.model import TaskId
+from swarm.model import CRAWL_KIND, TaskId
+from swarm.process.lazy import lazy_function
 
 if TYPE_CHECKING:
+    from rendezvous.ledger.crawler.frontier.pages import Page
     from rendezvous.ledger.db.engine import LedgerEngine
 
 __all__ = ["Group", "LedgerCore"]
@@ -121,7 +121,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Submit: submit,
     CloseJob: close_job,
     inputs.AddInputBlocks: inputs.add_input_blocks,
-    ops.ChangeRules: crawl.change_rules,
+    ops.ChangeRules: lazy_function("rendezvous.ledger.crawler.operations:change_rules"),
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,
     schedules.PutPart: schedules.put_part,
@@ -224,6 +224,8 @@ class LedgerCore:
             # Reads can see commits that are not durable yet. If a crash undoes them, it also ends this connection.
             self._connection.connect()
             if follows := list_follows(ops):
+                from rendezvous.ledger.crawler.frontier.pages import prepare_pages
+
                 self._prepared = prepare_pages(self._connection, follows)
             self._open_counters = self._connection.begin()
         except Exception:  # noqa: BLE001 -- ``apply`` repeats these steps and reports the error to the right caller
@@ -283,8 +285,10 @@ class LedgerCore:
         )
         before = self._check_history(tx)
         results = _dispatch(tx, ops, iter(self._follow_links(tx, list_follows(ops))))
-        if any(event.kind == crawl.KIND for event in tx.events):
-            crawl.release_waiting_links(tx)
+        if any(event.kind == CRAWL_KIND for event in tx.events):
+            from rendezvous.ledger.crawler.operations import release_waiting_links
+
+            release_waiting_links(tx)
         tx.write()
         tx.hosts.finish()
         starts_segment = self._is_segment_due(tx, before)
@@ -303,7 +307,10 @@ class LedgerCore:
         prepared, self._prepared = self._prepared, []
         if not follows:
             return []
-        return crawl.visit_pages(tx, prepared + prepare_pages(tx.db, follows[len(prepared) :]))
+        from rendezvous.ledger.crawler.frontier.pages import prepare_pages
+        from rendezvous.ledger.crawler.operations import visit_pages
+
+        return visit_pages(tx, prepared + prepare_pages(tx.db, follows[len(prepared) :]))
 
     def _check_history(self, tx: Transaction) -> timeline.Mark:
         """Start a recovery if the ledger was restored or went back. Return the mark that it had before."""

@@ -11,7 +11,6 @@ from typing import Final
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.code_senders import fail_denied_tasks
-from rendezvous.ledger.crawler.operations import revisit_previous_pages
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
@@ -111,6 +110,8 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
     tx.write()
     delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
     if tx.db.rows(INCREMENTAL_CRAWL):
+        from rendezvous.ledger.crawler.operations import revisit_previous_pages
+
         has_more = revisit_previous_pages(tx) or has_more
     confirmed = confirmed_time(tx)
     for statement, retention_s in (

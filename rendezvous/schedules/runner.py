@@ -16,8 +16,8 @@ import structlog
 
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
+from rendezvous.api.families.base import Review
 from rendezvous.api.requester.schedules import start_run
-from rendezvous.crawler.since import Review
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
 from rendezvous.ledger.ledger import Ledger

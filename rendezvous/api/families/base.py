@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 import attrs
 
-from rendezvous.crawler import since
-from rendezvous.crawler.quality import baselines
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
@@ -17,11 +15,15 @@ from rendezvous.store.received import Received
 from swarm.model import JobId, Refusal, TaskId
 from swarm.wire import NewTask, Submission
 
+if TYPE_CHECKING:
+    from rendezvous.crawler import since
+    from rendezvous.crawler.quality import baselines
+
 __all__: list[str] = []
 
 #: Services of the crawler, which other modules only pass on.
-Baselines: TypeAlias = baselines.Baselines
-Review: TypeAlias = since.Review
+Baselines: TypeAlias = "baselines.Baselines"
+Review: TypeAlias = "since.Review"
 
 
 @attrs.frozen

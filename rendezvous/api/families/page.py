@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,15 +14,13 @@ from rendezvous.crawler.since import attach_baseline, resolve_baseline
 from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, Granted, LedgerEvent, Submit
-from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
 from rendezvous.store.received import Received
 from swarm.content.steps import TEMPLATES
-from swarm.errors import LedgerUnavailable, MalformedInput
+from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import canonical
 from swarm.wire import NewTask, Submission
-from swarm.wire.tasks import NO_HOST
 
 __all__: list[str] = []
 
@@ -86,22 +83,3 @@ def _withhold_templates(grant: Granted, version: str | None) -> Granted:
         return grant
     spec = {name: value for name, value in grant.task.spec.items() if name != TEMPLATES}
     return replace(grant, task=replace(grant.task, spec=spec))
-
-
-async def run_after_first_page(ledger: Ledger, service: Callable[[int | None], Awaitable[None]]) -> None:
-    """Run a service of the crawler once the ledger has had a page. If that is new, pass the ID of its first event."""
-    first_event: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-
-    def listen(events: Sequence[LedgerEvent]) -> None:
-        pages = [event.id for event in events if event.host != NO_HOST]
-        if pages and not first_event.done():
-            first_event.set_result(pages[0])
-
-    unsubscribe = ledger.subscribe(listen)
-    try:
-        start = None if await ledger.read(LedgerReader.has_hosts) else await first_event
-    except LedgerUnavailable:  # the service waits for the ledger
-        start = None
-    finally:
-        unsubscribe()
-    await service(start)

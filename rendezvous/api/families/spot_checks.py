@@ -16,7 +16,7 @@ import random
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 import msgspec
@@ -25,9 +25,7 @@ import structlog
 
 from rendezvous.api.families.call import CallSampler
 from rendezvous.api.metrics import Metrics
-from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S, PageParser, ParserBusy
 from rendezvous.fleet.registry import Fleet
-from rendezvous.ledger.crawler.operations import SINCE
 from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -42,14 +40,14 @@ from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome, decode_manifest, encode_manifest
 from swarm.content.steps import get_row_selector, is_paginated, selectors_of
-from swarm.crawler.extract.fields import AUTO, source_of
-from swarm.crawler.extract.mentions import leaves
-from swarm.crawler.extract.versions import VERSIONS
-from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Address, Cid, Refusal, RefusalCode, TaskId
+from swarm.process.lazy import lazy_instance
 from swarm.urls.canonical import host_of
 from swarm.web.encodings import charset_of
+
+if TYPE_CHECKING:
+    from rendezvous.crawler.page_parser import PageParser
 
 #: Task kinds whose rows are extracted by selectors.
 SCRAPE: Final = "scrape"
@@ -121,7 +119,7 @@ class SpotChecks:
         self._chance: Final = chance
         self._clock: Final = clock
         self._calls: Final = CallSampler(ledger, store, fleet, chance=chance, clock=clock)
-        self._parser: Final = PageParser()
+        self._parser: Final[PageParser] = lazy_instance("rendezvous.crawler.page_parser:PageParser")
 
     async def aclose(self) -> None:
         """Stop the parser process."""
@@ -140,6 +138,8 @@ class SpotChecks:
         calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
         pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
         reported = await self._calls.sample(reported, calls, passed)
+        if not pages:
+            return reported
         return await self._check_pages(reported, pages, worker, passed)
 
     async def _check_pages(
@@ -149,6 +149,8 @@ class SpotChecks:
         worker: WorkerRef,
         passed: int,
     ) -> list[DoneItem | Refusal]:
+        from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
+
         is_trusted = any(worker.address in task.trusted for task in candidates.values())
         suspects = await self._ledger.read(lambda reader: reader.list_suspects(), brief=True) if is_trusted else set()
         rate = max(check_rate(passed), refetch_rate(passed))
@@ -174,6 +176,8 @@ class SpotChecks:
     async def _check_result(
         self, item: DoneItem, task: CheckedTask, worker: Address, suspects: Set[Address], *, is_first: bool
     ) -> DoneItem | Refusal:
+        from rendezvous.crawler.page_parser import ParserBusy
+
         rows: list[Mapping[str, Any]] = []
         try:
             difference = await self._compare_result(item, task, rows)
@@ -225,6 +229,8 @@ class SpotChecks:
         Raises:
             ParserBusy: the check should be retried later.
         """
+        from swarm.crawler.extract.fields import AUTO, source_of
+
         if task.kind not in (SCRAPE, CRAWL) or not task.spec.get("extract"):
             return None
         is_conclusive = False
@@ -264,6 +270,9 @@ class SpotChecks:
         self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
     ) -> Difference | None:
         """Compare one page with its reported rows, or return None if the check is inconclusive."""
+        from rendezvous.ledger.crawler.operations import SINCE
+        from swarm.crawler.links.scope import matches
+
         records, content_type = outcome.records, outcome.headers.get("content-type", "")
         is_reused = any(ref is not None and ref.cid in outcome.taken_over for ref in (records, outcome.body))
         if is_reused and SINCE in task.spec and await self._is_from_baseline(outcome, str(task.spec[SINCE])):
@@ -333,6 +342,8 @@ class SpotChecks:
 
 
 def _names_other_version(item: DoneItem, task: CheckedTask) -> bool:
+    from swarm.crawler.extract.versions import VERSIONS
+
     return task.kind in VERSIONS and item.executor_version not in (None, VERSIONS[task.kind])
 
 
@@ -439,6 +450,8 @@ def describe_difference(reported: Sequence[Mapping[str, Any]], extracted: Sequen
 
 def find_unexpected_values(reported: Sequence[Mapping[str, Any]], extracted: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return the reported values that do not occur in the extracted rows."""
+    from swarm.crawler.extract.mentions import leaves
+
     known = {value for row in extracted for value in leaves(row)}
     values = (value for row in reported for name in row.keys() - VALIDATION_FIELDS for value in leaves(row[name]))
     return list(islice((value for value in values if value not in known), MAX_SEARCHED_VALUES))

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from rendezvous.api.families.base import Family, Review, Services, StoredForm
 from rendezvous.api.families.call import CallFamily
-from rendezvous.api.families.page import PageFamily
 from rendezvous.api.families.plugin import PluginFamily
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
+from rendezvous.ledger.models.ops import DoneItem, Granted, LedgerEvent, Submit
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.families import CALL, PAGE, PLUGIN, FamilyRules, choose_rules
 from rendezvous.store.received import NOTHING_RECEIVED, Received
+from swarm.errors import LedgerUnavailable
 from swarm.model import JobId, Refusal
+from swarm.process.lazy import lazy_instance
 from swarm.wire import NewTask, Submission
+from swarm.wire.tasks import NO_HOST
 
 __all__: list[str] = []
 
-_FAMILIES: Final[Mapping[FamilyRules, Family]] = {CALL: CallFamily(), PLUGIN: PluginFamily(), PAGE: PageFamily()}
+_FAMILIES: Final[Mapping[FamilyRules, Family]] = {
+    CALL: CallFamily(),
+    PLUGIN: PluginFamily(),
+    PAGE: lazy_instance("rendezvous.api.families.page:PageFamily"),
+}
 
 
 def prepare_task(task: NewTask, job: JobId) -> StoredForm | Refusal:
@@ -71,3 +79,22 @@ async def add_follow_ups(
         for index, item in zip(group, followed, strict=True):
             results[index] = item
     return results
+
+
+async def run_after_first_page(ledger: Ledger, service: Callable[[int | None], Awaitable[None]]) -> None:
+    """Run a service of the crawler once the ledger has had a page. If that is new, pass the ID of its first event."""
+    first_event: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+    def listen(events: Sequence[LedgerEvent]) -> None:
+        pages = [event.id for event in events if event.host != NO_HOST]
+        if pages and not first_event.done():
+            first_event.set_result(pages[0])
+
+    unsubscribe = ledger.subscribe(listen)
+    try:
+        start = None if await ledger.read(LedgerReader.has_hosts) else await first_event
+    except LedgerUnavailable:  # the service waits for the ledger
+        start = None
+    finally:
+        unsubscribe()
+    await service(start)

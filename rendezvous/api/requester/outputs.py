@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 
 from rendezvous.policy.outputs import OWNER, AllowedOutput, find_allowed_output
-from swarm.crawler.outputs.target import DATABASES, EXTENSIONS, FORMAT_NAMES, read_target
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.protocol.deliveries import ScheduleOutput, expand_placeholders
 
@@ -20,8 +19,6 @@ __all__: list[str] = []
 
 #: An unqualified name keeps a requester in the operator's default schema, and out of the system catalogues.
 _TABLE: Final = re.compile(r"(?!pg_|sqlite_)[a-z_][a-z0-9_]*", re.IGNORECASE | re.ASCII)
-#: Other files, such as scripts, must not be created or replaced with scraped text.
-_EXTENSIONS: Final = (*(f".{name}" for name in FORMAT_NAMES if name != "excel"), *EXTENSIONS)
 
 
 def check_allowed_outputs(allowed: Sequence[AllowedOutput], *, data: Path) -> None:
@@ -39,12 +36,16 @@ def check_output(allowed: Sequence[AllowedOutput], output: ScheduleOutput, *, ow
     Raises:
         MalformedInput: It is not allowed, or cannot be written.
     """
+    from swarm.crawler.outputs.target import DATABASES, EXTENSIONS, FORMAT_NAMES, read_target
+
     location = expand_placeholders(output.location, datetime.now(UTC))
     if "{" in location:
         raise MalformedInput("an output's name can only contain the placeholders {date} and {time}")
     entry = find_allowed_output(allowed, location, owner=owner)
-    if not (entry.is_database or location.lower().endswith(_EXTENSIONS)):
-        raise MalformedInput(f"an output's name must end with one of: {', '.join(_EXTENSIONS)}")
+    # Other files, such as scripts, must not be created or replaced with scraped text.
+    extensions = (*(f".{name}" for name in FORMAT_NAMES if name != "excel"), *EXTENSIONS)
+    if not (entry.is_database or location.lower().endswith(extensions)):
+        raise MalformedInput(f"an output's name must end with one of: {', '.join(extensions)}")
     if output.format not in (None, *FORMAT_NAMES):
         raise MalformedInput(f"the output format must be one of: {', '.join(FORMAT_NAMES)}")
     if not _TABLE.fullmatch(output.table):

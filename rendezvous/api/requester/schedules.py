@@ -9,11 +9,11 @@ from typing import Any, Final
 import msgspec
 from uuid_utils import uuid7
 
+from rendezvous.api.families.base import Review
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.requester.outputs import check_output
 from rendezvous.api.requester.submit import idempotency_key, mark_request, validate_submission
 from rendezvous.api.resources import ApiServer
-from rendezvous.crawler.since import Review
 from rendezvous.ledger.jobs.deliveries import Redeliver
 from rendezvous.ledger.jobs.schedules import (
     AddSchedule,
@@ -182,9 +182,7 @@ async def start_now(
     """
     key, paid = key or str(uuid7()), server.publisher.is_paid
     while run := await server.ledger.read(partial(LedgerReader.manual_run, schedule=schedule)):
-        result = await start_run(
-            server.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=server.fields.review
-        )
+        result = await start_run(server.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=server.review_job)
         if not isinstance(result, NotStarted):  # otherwise it was changed or deleted after the read
             server.schedules_changed.set()
             return result

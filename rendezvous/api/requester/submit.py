@@ -23,7 +23,6 @@ from rendezvous.api.families.steps import prepare_submission, prepare_task
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
-from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.policy.families import choose_rules
@@ -32,7 +31,7 @@ from swarm.content.calls import CODE_KIND
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
-from swarm.model import JobId, Refusal, RefusalCode, Settle
+from swarm.model import CRAWL_KIND, JobId, Refusal, RefusalCode, Settle
 from swarm.web.exposure import has_secrets
 from swarm.web.own_request import check_options
 from swarm.wire import (
@@ -96,7 +95,7 @@ async def submit(
         owner=call.identity.owner,
         paid=server.publisher.is_paid,
         ledger=server.ledger,
-        review=server.fields.review,
+        review=server.review_job,
         key=api_key,
     )
     if isinstance(op, Refusal):
@@ -224,7 +223,7 @@ def _prepare_with_request(task: NewTask, *, job: JobId, key: str | None) -> Prep
     """Prepare a task that may have request options of its own."""
     if task.request is None or key is None:
         return prepare(task, job=job)
-    if task.kind == crawl.KIND:
+    if task.kind == CRAWL_KIND:
         return Refusal(RefusalCode.BAD_REQUEST, "request: the options of a crawl must be set on the submission")
     try:
         stored = _encode_options(task.request, key)

@@ -16,7 +16,6 @@ from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
-from rendezvous.crawler.links import check_start
 from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
@@ -454,6 +453,8 @@ async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChange
 
     URLs that were skipped before and match the new rules are queued.
     """
+    from rendezvous.crawler.links import check_start
+
     start_error = check_start(call.body)
     if start_error is not None:
         return start_error

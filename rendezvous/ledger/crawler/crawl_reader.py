@@ -9,17 +9,10 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.crawler.frontier.batch import load_rules
-from rendezvous.ledger.crawler.frontier.guards import Trail
-from rendezvous.ledger.crawler.operations import key_of
 from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
-from rendezvous.policy.crawler.repairs import apply_repairs
 from swarm._compat.stored_text import read_original_task
-from swarm.crawler.links.endings import describe_progress
-from swarm.crawler.links.scope import clean_url
-from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, PAGINATION_ENDS, Skip, explain
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status, TaskId
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
@@ -84,6 +77,10 @@ class CrawlReader(RepairReader):
         return {reason: row.url for reason in reasons for row in self._database.rows(sql, job=job, reason=reason)}
 
     def _skip_details(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
+        from rendezvous.ledger.crawler.frontier.guards import Trail
+        from swarm.crawler.links.endings import describe_progress
+        from swarm.crawler.links.skips import PAGINATION_ENDS
+
         sql = """
             SELECT trail FROM crawl_names LEFT JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
             WHERE job = :job AND reason = :reason AND url = :url
@@ -125,6 +122,9 @@ class CrawlReader(RepairReader):
 
     def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PreviousPageRow]:
         """Return a crawl's stored results for these URLs, including archived ones, as they are after repairs."""
+        from rendezvous.ledger.crawler.operations import key_of
+        from rendezvous.policy.crawler.repairs import apply_repairs
+
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
         if row is None:
             return {}
@@ -170,6 +170,8 @@ class CrawlReader(RepairReader):
 
     def find_holders(self, job: JobId, names: Iterable[str]) -> dict[str, TaskId]:
         """Return the completed task of a crawl that registered each of these page names, if one did."""
+        from rendezvous.ledger.crawler.operations import key_of
+
         owner = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         if owner is None:
             return {}
@@ -188,6 +190,8 @@ class CrawlReader(RepairReader):
         Raises:
             MalformedInput: it isn't a URL.
         """
+        from swarm.crawler.links.skips import Skip
+
         url = canonical(url, keep_route=True)
         sql = """
             SELECT jobs.n, jobs.id, jobs.owner, rules, reached FROM crawls JOIN jobs ON jobs.n = crawls.job
@@ -204,6 +208,10 @@ class CrawlReader(RepairReader):
         return out_of_scope
 
     def _explain_unseen(self, crawl: Any, url: str) -> AddressView:
+        from rendezvous.ledger.crawler.frontier.batch import load_rules
+        from swarm.crawler.links.scope import clean_url
+        from swarm.crawler.links.skips import explain
+
         if (stripped := clean_url(url)) != url and (view := self._find(crawl, stripped)):
             return msgspec.structs.replace(view, message=f"the crawl knows it as {stripped}: {view.message}")
         rules, scope = load_rules(crawl.rules, crawl.reached)
@@ -213,6 +221,8 @@ class CrawlReader(RepairReader):
 
     def _find(self, crawl: Any, url: str) -> AddressView | None:
         """Return the recorded outcome of a URL, with any problem that its links had."""
+        from swarm.crawler.links.skips import DEFAULT_SITEMAP, DESCRIPTIONS, Skip
+
         view = self._find_task(crawl, url) or self._find_link(crawl, url)
         problem = self._name(crawl, f"problem {url}")
         if problem is not None and view is None and problem.reason == DEFAULT_SITEMAP:
@@ -226,6 +236,8 @@ class CrawlReader(RepairReader):
         return view
 
     def _find_task(self, crawl: Any, url: str) -> AddressView | None:
+        from rendezvous.ledger.crawler.operations import key_of
+
         sql = """
             SELECT tasks.id, status, reason, detail FROM dedupes JOIN tasks ON tasks.seq = dedupes.seq
             WHERE digest = :digest
@@ -235,6 +247,10 @@ class CrawlReader(RepairReader):
 
     def _find_link(self, crawl: Any, url: str) -> AddressView | None:
         """Find a URL that has no live task: a skipped link, a redirect target or an archived page."""
+        from rendezvous.ledger.crawler.frontier.batch import load_rules
+        from swarm.crawler.links.scope import clean_url
+        from swarm.crawler.links.skips import Skip, explain
+
         name = self._name(crawl, url)
         if name is None:
             return None
@@ -255,6 +271,8 @@ class CrawlReader(RepairReader):
         return AddressView(url=url, job=crawl.id, task=name.id, reason=name.reason, message=message)
 
     def _name(self, crawl: Any, name: str) -> Any:
+        from rendezvous.ledger.crawler.operations import key_of
+
         sql = """
             SELECT crawl_names.reason, tasks.id, tasks.reason AS task_reason, body, record FROM crawl_names
             LEFT JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN task_bodies ON task_bodies.seq = crawl_names.seq

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import attrs
 import msgspec
@@ -20,10 +20,11 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest, jobs_by_id
-from rendezvous.policy.crawler.field_counts import FieldCount, FieldCounts
-from rendezvous.policy.crawler.fields import EMPTY, TYPES
 from swarm.model import Cid, JobId, Refusal, TaskId
 from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, decode
+
+if TYPE_CHECKING:
+    from rendezvous.policy.crawler.field_counts import FieldCount, FieldCounts
 
 __all__ = [
     "DonePage",
@@ -134,6 +135,8 @@ def pack_counts(counts: FieldCounts) -> bytes:
 
 
 def _unpack_counts(counts: bytes) -> FieldCounts:
+    from rendezvous.policy.crawler.field_counts import FieldCounts
+
     return msgspec.json.decode(zlib.decompress(counts), type=FieldCounts) if counts else FieldCounts()
 
 
@@ -362,6 +365,8 @@ def build_run_key(owner: str, rules: CrawlRules | None, name: str) -> str:
 
 
 def _summarise(count: FieldCount) -> FieldSeen:
+    from rendezvous.policy.crawler.fields import EMPTY, TYPES
+
     rows = sorted(count.rows.items(), key=lambda item: -item[1])
     example = next((count.examples[letter] for letter, _ in rows if letter in count.examples), None)
     return FieldSeen(

@@ -11,7 +11,6 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from rendezvous.ledger.crawler.frontier.pages import read_origins
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.state.transaction import Transaction
@@ -93,6 +92,8 @@ class FinishLogin(Operation[None], frozen=True, kw_only=True):
 
 
 def request_session(tx: Transaction, op: RequestSession) -> LoginSession | LoginOrder | Refusal:
+    from rendezvous.ledger.crawler.frontier.pages import read_origins
+
     jar = open_jar(tx, op.worker, op.task, op.fence)
     if isinstance(jar, Refusal):
         return jar

@@ -27,13 +27,13 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import request_of
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.crawler.links.skips import PROBLEMS
-from swarm.model import Refusal, RefusalCode, Status, TaskId
+from swarm.model import CRAWL_KIND, Refusal, RefusalCode, Status, TaskId
 from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY
 
 __all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "enqueue_links", "key_of", "revisit_previous_pages"]
 
 #: The task kind whose links are followed. The kind ``crawl`` is reserved for user-defined functions.
-KIND: Final = "crawl-page"
+KIND: Final = CRAWL_KIND
 #: The lifetime of tasks that are queued because the rules changed.
 WEEK_S: Final = 604_800.0
 #: A database server stores the names of this many pages while the next ones are processed. No round trip is added.

@@ -7,7 +7,7 @@ shown, alerted on and accepted like any other warning. A good run stores nothing
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import msgspec
@@ -17,10 +17,12 @@ from rendezvous.ledger.crawler.crawl_reader import CrawlReader
 from rendezvous.ledger.crawler.field_stats import MAX_RUNS, FieldReader
 from rendezvous.ledger.crawler.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
-from rendezvous.policy.crawler.field_counts import FieldCounts
 from swarm.content.steps import is_paginated
 from swarm.model import Cid, JobId, TaskId
 from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
+
+if TYPE_CHECKING:
+    from rendezvous.policy.crawler.field_counts import FieldCounts
 
 __all__: list[str] = []
 
@@ -137,6 +139,8 @@ class RunReader(CrawlReader, FieldReader):
 
         With ``like``, the job's own counts, runs of another page type are ignored.
         """
+        from rendezvous.policy.crawler.field_counts import FieldCounts
+
         sql = """
             SELECT job FROM job_fields WHERE run = :run AND job < :job AND NOT EXISTS (
                 SELECT 1 FROM field_warnings WHERE field_warnings.job = job_fields.job
