@@ -81,6 +81,7 @@ class LocalSettings:
         tasks: The modules whose ``@swarm.task`` functions the workers run.
         python_path: The directories from which the workers import those modules.
         pool_processes: The number of processes in which the workers run any function of a ``Pool``, or 0 for none.
+        crawl: Let the workers fetch pages. They start faster without the crawler.
     """
 
     workers: int = 0
@@ -97,6 +98,7 @@ class LocalSettings:
     tasks: tuple[str, ...] = ()
     python_path: tuple[str, ...] = ()
     pool_processes: int = 0
+    crawl: bool = True
 
 
 @attrs.frozen
@@ -481,7 +483,7 @@ def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command += ["--p2p", "off", "--keep-results", "off", "--journal", "off"]  # the root is on this machine
     command += ["--log-level", "warning"]  # the ledger already has the history of each task
     command += ["--check-browser", "off"]  # a crawl may never need it, and reports its errors
-    command += ["--grace", str(GRACE_S)]
+    command += ["--grace", str(GRACE_S), "--crawl", _on(settings.crawl)]
     command += [f"--label={label}" for label in settings.labels]
     command += [f"--tasks={module}" for module in settings.tasks]
     if settings.pool_processes:

@@ -44,6 +44,8 @@ PRELOADED_MODULES: Final = (
     # The programs import these on demand.
     *("rendezvous.dashboard.app", "rendezvous.commands.operate", "rendezvous.peer.announce"),
     *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables"),
+    *("rendezvous.api.families.page", "rendezvous.api.reports", "rendezvous.crawler.logins"),
+    *("swarm.crawler.jobs.options", "swarm.worker.login_watch"),
     *("swarm.local", "swarm.crawler.executors.crawl"),
     *("swarm.crawler.executors.exchange", "swarm.crawler.extract.xpath"),
     *("anyio._backends._asyncio", "anyio._backends._trio", "eth_hash.backends.pycryptodome"),

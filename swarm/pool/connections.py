@@ -25,7 +25,8 @@ _log = logging.getLogger("swarm.pool")
 
 def open_local_client(environment: Mapping[str, str], processes: int = 0, labels: tuple[str, ...] = ()) -> LocalClient:
     """Join the local swarm. With processes, also start a worker for this program's calls."""
-    return open_local(LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes), environment)
+    settings = LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes, crawl=False)
+    return open_local(settings, environment)
 
 
 class PatientClient(Client):

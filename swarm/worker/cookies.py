@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import parse_qsl, unquote_plus
 
 import trio
@@ -16,13 +16,14 @@ from msgspec.structs import replace
 
 from swarm.content.login import LOGIN_FAILED, LOGIN_REQUIRED, SESSION_LOST
 from swarm.content.losses import LossCode, LossLog
-from swarm.crawler.executors.login import describe_login_prompt
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
-from swarm.worker.login_watch import LoginWatch
+
+if TYPE_CHECKING:
+    from swarm.worker.login_watch import LoginWatch
 
 __all__: list[str] = []
 
@@ -63,6 +64,8 @@ class SharedCookies:
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
         """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""
+        from swarm.crawler.executors.login import describe_login_prompt
+
         fetch_once = partial(self._call, fetch, *args, **kwargs)
         if self._login is not None and not self._session:
             await self._renew_session()

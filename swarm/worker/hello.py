@@ -9,19 +9,6 @@ import msgspec
 import swarm
 from swarm.content.calls import SENDER_LABEL_PREFIX
 from swarm.content.manifest import RENDER_LABEL
-from swarm.crawler.extract.fields import (
-    AUTO,
-    ELEMENT_MARKDOWN,
-    EMBEDDED,
-    FIELDS,
-    LISTS,
-    MARKDOWN,
-    SELECTORS,
-    VALUES,
-    has_markdown,
-)
-from swarm.crawler.extract.pdf import PDF
-from swarm.crawler.jobs.options import OPTIONS
 from swarm.executors.families import get_family
 from swarm.executors.registry import Executors
 from swarm.protocol.identity import Identity
@@ -37,8 +24,6 @@ __all__: list[str] = []
 
 def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:
     """Build the description of the worker's capabilities."""
-    declared = dict.fromkeys(option.worker_label for option in OPTIONS.values())
-    option_labels = [label for label in declared if label and label != RENDER_LABEL]  # rendering is opt-in
     kinds = dict(executors.kinds())
     if len(kinds) < MAX_KINDS:
         kinds[BINARY_VALUES] = BINARY_VALUES_VERSION
@@ -51,21 +36,33 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             *settings.labels,
             *((RENDER_LABEL,) if settings.render else ()),
             *(() if settings.allow_private or settings.allow_unresolved else (PUBLIC_ONLY_LABEL,)),
-            FIELDS,
-            SELECTORS,
-            VALUES,
-            LISTS,
-            EMBEDDED,
-            REQUESTS_LABEL,
-            LOGIN_LABEL,
-            *option_labels,
-            AUTO,
-            PDF,
-            *((MARKDOWN, ELEMENT_MARKDOWN) if has_markdown() else ()),
+            *(_list_crawler_labels() if settings.crawl else ()),
             *(label for kind in executors for label in get_family(executors.get(kind)).labels),
         )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,
+    )
+
+
+def _list_crawler_labels() -> tuple[str, ...]:
+    from swarm.crawler.extract import fields
+    from swarm.crawler.extract.pdf import PDF
+    from swarm.crawler.jobs.options import OPTIONS
+
+    declared = dict.fromkeys(option.worker_label for option in OPTIONS.values())
+    option_labels = [label for label in declared if label and label != RENDER_LABEL]  # rendering is opt-in
+    return (
+        fields.FIELDS,
+        fields.SELECTORS,
+        fields.VALUES,
+        fields.LISTS,
+        fields.EMBEDDED,
+        REQUESTS_LABEL,
+        LOGIN_LABEL,
+        *option_labels,
+        fields.AUTO,
+        PDF,
+        *((fields.MARKDOWN, fields.ELEMENT_MARKDOWN) if fields.has_markdown() else ()),
     )
 
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from swarm.crawler.browser.model import BrowserSettings, RenderedPage
 from swarm.web.fetcher import Fetcher
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from swarm.crawler.browser.model import RenderedPage
     from swarm.crawler.executors.adaptive import AdaptivePolicy
 
 __all__: list[str] = []
@@ -38,6 +38,7 @@ async def open_shared_browser(settings: WorkerSettings, fetcher: Fetcher) -> Asy
     if not settings.render:
         yield None
         return
+    from swarm.crawler.browser.model import BrowserSettings
     from swarm.crawler.browser.pool import open_browser
     from swarm.crawler.executors.adaptive import AdaptivePolicy
     from swarm.process.browser import find_browser

@@ -6,12 +6,11 @@ import random
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import attrs
 import trio
 
-from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture
 from swarm.executors.registry import Executors
 from swarm.protocol.identity import Identity
@@ -29,6 +28,9 @@ from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, SendBundle, 
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.rendering import SharedBrowser
 from swarm.worker.statement import SendStatement
+
+if TYPE_CHECKING:
+    from swarm.crawler.parsing.parser import Parser
 
 __all__: list[str] = []
 

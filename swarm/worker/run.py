@@ -14,10 +14,10 @@ import ssl
 import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import structlog
 import trio
@@ -25,14 +25,13 @@ import trio
 import swarm
 from swarm.api.client import open_api_client
 from swarm.content.calls import CODE_KIND
-from swarm.crawler.parsing.parser import open_parser
-from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.families import get_family
-from swarm.executors.registry import Executors
+from swarm.executors.registry import BUILT_IN, Executors
 from swarm.formatting.terminal import escape_line
 from swarm.net.certificates import trust_certificates
+from swarm.process.logs import configure_fallback
 from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant, Stats
@@ -77,6 +76,7 @@ from swarm.worker.triage import Triage
 from swarm.worker.wake import Wake
 
 if TYPE_CHECKING:
+    from swarm.crawler.parsing.parser_client import ParserProcess
     from swarm.worker.code.executor import CodeExecutor
 
 log = structlog.get_logger()
@@ -145,7 +145,7 @@ async def run(
             find=partial(find_root_urls, settings, identity, root_url=link.url),
         ) as api,
         fetcher_for(settings, identity, api) as fetcher,
-        open_parser(first=parser_process) as parser,
+        _open_parser(settings, parser_process) as parser,
         open_shared_browser(settings, fetcher) as browser,
         trio.open_nursery() as notices,
     ):
@@ -192,6 +192,15 @@ async def run(
     blocks.close()
 
 
+def _open_parser(settings: WorkerSettings, first: ParserProcess | None) -> AbstractAsyncContextManager[Any]:
+    if not settings.crawl:
+        configure_fallback("warning")
+        return nullcontext()
+    from swarm.crawler.parsing.parser import open_parser
+
+    return open_parser(first=first)
+
+
 @asynccontextmanager
 async def _open_allowed_executors(
     settings: WorkerSettings, link: JoinLink, extra: Mapping[str, Executor] | None, *, say: Callable[[str], None]
@@ -201,7 +210,8 @@ async def _open_allowed_executors(
         if settings.crawl:
             yield executors
             return
-        allowed = {kind: executors[kind] for kind in executors if not get_family(executors.get(kind)).can_fetch}
+        added = [kind for kind in executors if kind not in BUILT_IN]
+        allowed = {kind: executors[kind] for kind in added if not get_family(executors.get(kind)).can_fetch}
         if not allowed:
             raise ConfigurationError(
                 "--crawl off leaves this worker nothing to run", hint="add --tasks or --accept-code"

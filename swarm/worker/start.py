@@ -8,14 +8,13 @@ import signal
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import structlog
 import trio
 
 from swarm.api.credentials import read_membership
-from swarm.crawler.parsing.parser_client import ParserProcess
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
@@ -32,6 +31,9 @@ from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import StatusReporter, WorkerStatus
+
+if TYPE_CHECKING:
+    from swarm.crawler.parsing.parser_client import ParserProcess
 
 log = structlog.get_logger()
 

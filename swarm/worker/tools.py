@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import trio
@@ -14,8 +14,6 @@ from swarm.api.client import ApiClient
 from swarm.api.robots import RobotsClient
 from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef
-from swarm.crawler.browser.model import RenderedPage, RenderOptions
-from swarm.crawler.parsing.parser import Parser
 from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools, reject_input
 from swarm.model import PURPOSE_KINDS, Address, Reason
 from swarm.protocol.identity import Identity
@@ -28,12 +26,16 @@ from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.cookies import GetSession, SaveCookies, SharedCookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.inputs.service import Inputs
-from swarm.worker.login_watch import LoginWatch
 from swarm.worker.outbox.files import store_file
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.rendering import SharedBrowser
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
+
+if TYPE_CHECKING:
+    from swarm.crawler.browser.model import RenderedPage, RenderOptions
+    from swarm.crawler.parsing.parser import Parser
+    from swarm.worker.login_watch import LoginWatch
 
 #: The robots.txt rules in a grant are cached for about one lease, and then requested from the root.
 GRANTED_RULES_FRESH_S: Final = 300.0
@@ -151,6 +153,8 @@ def tools_for(
 
     @lru_cache
     def get_watch(_job: str) -> LoginWatch:
+        from swarm.worker.login_watch import LoginWatch
+
         return LoginWatch(parser)
 
     def build_tools(grant: Grant) -> Tools:

@@ -13,6 +13,8 @@ from tests.patience import TEST_TIMEOUT_S
 PROBE = Path(__file__).with_name("crawler_probe")
 #: The pool reads its job's status once a second, and the status of any job is looked up in the crawler's tables too.
 STATUS_QUERIES = re.compile(r"Reader\._(crawls|warnings|repairs)_of")
+#: The ledger's readers and operations include those of these tables.
+TABLE_MODULES = ("__init__", "crawl_reader", "field_stats", "logins", "repairs", "reviews", "run_reader")
 SCRIPT = """
 import json, os, pathlib, sys
 import swarm
@@ -63,6 +65,15 @@ def test_caller_loads_no_crawler_module(directory):
     assert [name for name in modules if name.startswith("swarm.crawl")] == []
 
 
+def test_worker_loads_no_crawler_module(directory):
+    assert read_log(directory, "swarm-worker", "setup") == []
+
+
+def test_root_loads_no_crawler_module_except_for_its_tables(directory):
+    loaded = {name.partition(":")[0] for name in read_log(directory, "swarm-root", "setup")}
+    assert loaded == {f"rendezvous/ledger/crawler/{name}.py" for name in TABLE_MODULES}
+
+
 def test_worker_starts_no_parser(directory):
     commands = read_log(directory, "swarm-worker", "spawn")
     assert "swarm.functions.child" in (directory / "log").read_text(), "the probe records no process"
@@ -71,5 +82,4 @@ def test_worker_starts_no_parser(directory):
 
 @pytest.mark.parametrize("program", ["swarm-worker", "swarm-root"])
 def test_calls_run_no_crawler_function(directory, program):
-    assert read_log(directory, program, "setup"), "the program imports the crawler at its start, so the probe is broken"
     assert [name for name in read_log(directory, program, "call") if not STATUS_QUERIES.search(name)] == []

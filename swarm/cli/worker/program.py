@@ -188,7 +188,9 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     else:
         configure(level=settings.log_level)
     parser = None
-    if link == "-":
+    if link == "-" and not settings.crawl:
+        link = sys.stdin.readline()
+    elif link == "-":
         from swarm.crawler.parsing.parser_client import ParserProcess
 
         import_lean("httpcore", "swarm.crawler.executors.crawl")  # preload while waiting for the link
