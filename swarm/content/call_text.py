@@ -58,14 +58,14 @@ def format_call(spec: Mapping[str, Any]) -> str | None:
     return f"{name}({_cut(escape_line(_format_arguments(call)), MAX_CALL_CHARS - len(name) - 2)})"
 
 
-def summarize_arguments(args: Any, kwargs: Any, calls: int = 1) -> str:
-    """Return ``Call.summary`` for a chunk of calls, from the arguments of the first. None of their methods runs."""
+def summarize_arguments(args: Any, kwargs: Any) -> str:
+    """Return ``Call.summary`` for a call's arguments. None of their methods runs."""
     text = "…"
     if type(args) in (list, tuple) and type(kwargs) is dict:
         parts = list(map(_format_object, args[:MAX_CALL_CHARS]))
         parts += [f"{name}={_format_object(value)}" for name, value in kwargs.items()]
         text = _cut(", ".join(parts), MAX_CALL_CHARS // 2).encode(errors="backslashreplace").decode()
-    return f"({text}) and {calls - 1:,} more" if calls > 1 else f"({text})"
+    return f"({text})"
 
 
 def _format_object(value: Any) -> str:

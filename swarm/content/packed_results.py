@@ -13,6 +13,8 @@ __all__: list[str] = []
 
 PICKLE: Final = "$pickle"
 OBJECTS: Final = "$objects"
+#: The report of a call that has raised an exception, in the list of its group's results.
+ERROR: Final = "$error"
 #: JSON repeats a shared value each time that it occurs, and has no cycles.
 _MAX_GROWTH: Final = 20
 _MAX_DEPTH: Final = 40
@@ -20,6 +22,12 @@ _MAX_DEPTH: Final = 40
 
 def convert_packed(value: Any, size_bytes: int) -> Any:
     """Show objects by their attributes. A pickle, and objects that JSON cannot hold, are shown by their size."""
+    if type(value) is list:
+        return [_convert_one(item, size_bytes // len(value)) if type(item) is dict else item for item in value]
+    return _convert_one(value, size_bytes)
+
+
+def _convert_one(value: Any, size_bytes: int) -> Any:
     match value:
         case {"$pickle": {"$bytes": str()}} if len(value) == 1:
             return {PICKLE: {"size_bytes": size_bytes}}

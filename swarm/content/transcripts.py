@@ -27,7 +27,7 @@ LOG_VARIABLE: Final = "SWARM_LOG_DESCRIPTOR"
 
 
 class Channel(enum.IntEnum):
-    #: Log records, as lines of JSON.
+    #: Log records, as lines of JSON. A line with only a number ends the output of the group's call with that index.
     LOG = 0
     STDOUT = 1
     STDERR = 2

@@ -10,17 +10,21 @@ import re
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future
+from collections.abc import Sequence
 from contextlib import ExitStack
 from typing import Any, Final
 
 import attrs
+from cachetools import LRUCache
 
 from swarm.code.packing import ARGUMENT_READERS
-from swarm.content.call_values import MAX_VALUE_BYTES, InputFile
+from swarm.content.call_text import summarize_arguments
+from swarm.content.call_values import InputFile
 from swarm.dropin import runner
+from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series, draft_group
+from swarm.dropin.groups import Scheduler
 from swarm.dropin.options import Options
+from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.restrictions import NeedsThisMachine
 from swarm.dropin.routes import NOTICES
@@ -28,19 +32,20 @@ from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain, name_module
 from swarm.jobs.runner import Run
-from swarm.pool.calls import Draft, PendingCall
+from swarm.pool.calls import Draft
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.executor import close_in_process
-from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import Processes, Session, get_connections, open_session
-from swarm.pool.waiting import limit_wait
 
 __all__: list[str] = []
 
 #: Every call repeats its layers, so larger ones are uploaded once.
 _MAX_INLINE_LAYER_BYTES: Final = 2048
+#: While the pickles of unfinished calls take more memory than this, every large argument is uploaded at once.
+_MAX_HELD_BYTES: Final = 128_000_000
 
-_cores: Final[weakref.WeakSet[Core]] = weakref.WeakSet()
+#: Whether the program waits for each job when it ends. A job with unfinished calls outlives its core.
+_jobs: Final[weakref.WeakKeyDictionary[Scheduler, bool]] = weakref.WeakKeyDictionary()
 
 
 class Core:
@@ -54,20 +59,22 @@ class Core:
         if getattr(processes.initializer, "__qualname__", None) == "tqdm.set_lock":  # it only guards the display
             processes = attrs.evolve(processes, initializer=None, initargs=())
         is_local = options.client is None and not get_connections().has_login(dict(os.environ))
-        self.is_awaited: Final = is_awaited
         self._processes: Final = processes
         self._place: Final = (ThisMachine if is_local else OtherMachines)(processes, options)
         self._definition: Final = attrs.evolve(define_plain(runner.run), is_deterministic=options.job.is_spot_checked)
         self._lock: Final = threading.RLock()
-        self._numbers: Final = itertools.count()
-        self._unfinished: Final[set[Future[Any]]] = set()
-        self._size = 0
+        self._chunks: Final = itertools.count()
+        self._parts: Final = Parts()
+        self._contexts: Final[LRUCache[Part, Context]] = LRUCache(16)
+        self._is_metered: Final = bool(options.job.reward_wei) or options.job.is_spot_checked
         self._initializer: Draft | None = None
         self._state_number = 0
         self.refresh()
         self._dispatcher: Final = Dispatcher(self._place, functools.partial(_open_session, self._place))
-        weakref.finalize(self, close_in_process, os.getpid(), self._dispatcher.close).atexit = False
-        _cores.add(self)
+        self.scheduler: Final = Scheduler(self._place, self._dispatcher)
+        self._dispatcher.on_poll = self.scheduler.poll
+        weakref.finalize(self, close_in_process, os.getpid(), self.scheduler.close_soon).atexit = False
+        _jobs[self.scheduler] = is_awaited
 
     def refresh(self) -> None:
         """Let later calls see the program's globals as they are now."""
@@ -75,14 +82,13 @@ class Core:
         self._state_number += 1
         self._layers: list[bytes | InputFile] = []
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._place.read_settings()), [], [])]
+        self._measure: tuple[int, ...] = ()
         self._has_arguments = False
         self._error: BaseException | None = None
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
-        if not self._size:
-            self._size = self._place.wait_for_processes(self._get_run())
-        return self._size
+        return self._place.size or self._place.wait_for_processes(self._get_run())
 
     def accepts_initializer(self) -> bool:
         """Return False if the initializer needs this machine. Some programs do all of their work in that."""
@@ -98,87 +104,126 @@ class Core:
         return True
 
     def submit(
-        self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], shown: object, summary: str
-    ) -> Future[Any]:
-        """Schedule a call. ``shown`` is the program's own function, if ``function`` only wraps that.
+        self, chunk: Sequence[Invocation], receiver: Receiver, series: Series | None = None, first_index: int = 0
+    ) -> None:
+        """Schedule the calls that a standard pool would send together. One that cannot be pickled fails by itself.
 
-        ``summary`` describes its arguments, and comes from ``summarize_arguments``.
+        Args:
+            chunk: The calls.
+            receiver: Gets their outcomes, with indexes from ``first_index``.
+            series: Their map, which they start if its count is 0. It is None for a lone call.
+            first_index: See ``receiver``.
 
         Raises:
-            NeedsThisMachine: This and all later calls must go to a standard pool.
-            ConfigurationError: The call has a secret, or no worker can run it.
+            NeedsThisMachine: These and all later calls must go to a standard pool.
+            ConfigurationError: A call has a secret, or no worker can run it.
         """
-        name = name_function(shown)
-        future: CallFuture[Any] = CallFuture()
+        series = series or Series()
         with self._lock:
             if self._error is not None:
                 raise self._error.with_traceback(None)
             try:
-                draft = self._draft_call(name, (function, args, kwargs), future)
+                calls, failures = self._build_calls(chunk, receiver, series, first_index)
             except NeedsThisMachine as exc:
-                self._stay_here(name, exc)
+                self._stay_here(name_function(chunk[0][0]), exc)
                 raise
             except ConfigurationError as exc:
                 self._error = exc
                 raise
-            number = next(self._numbers)
-        if draft is not None:
-            draft.summary = summary
-            self._unfinished.add(future)
-            future.add_done_callback(self._forget)  # this keeps the core alive, so that Ctrl-C finds it
-            call = PendingCall(number, self._definition, draft.route, draft, future)
-            self._dispatcher.add(call, wait_s=limit_wait(None))
-        return future
+            series.count += len(chunk)
+        self.scheduler.add(calls)
+        for index, error in failures.items():
+            receiver.finish(index, False, error)
 
     def close(self, *, wait: bool, cancel: bool = False) -> None:
         """Accept no more calls. With ``cancel``, cancel those that have not started."""
-        self._dispatcher.close()
-        if cancel and self._unfinished:
-            self._dispatcher.cancel_waiting()
+        self.scheduler.close(cancel=cancel)
         if wait:
-            self._dispatcher.wait()
+            self.scheduler.wait()
 
     def terminate(self) -> None:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
-        if not all(future.done() for future in list(self._unfinished)):
-            self._dispatcher.abort()
-        self.close(wait=True)
+        self.scheduler.terminate()
+        self.scheduler.wait()
 
     def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
         self._error = reason
         NOTICES.add(f"{function}() runs on this machine, because its pool uses {reason}.")
 
-    def _forget(self, future: Future[Any]) -> None:
-        self._unfinished.discard(future)
-
     def _get_run(self) -> Run:
         return self._dispatcher.connected.result().run
 
-    def _draft_call(self, name: str, call: object, future: Future[Any]) -> Draft | None:
-        """Return a call's draft. If it cannot be pickled, only its future fails, as in the standard pools."""
-        initializer = None
-        if self._processes.initializer is not None and self._initializer is None and not self._place.is_fork:
-            initializer = self._pickle_initializer(self._state)
-            self._place.check(initializer, "the initializer")
-        try:
-            data = self._state.pickle_call(call)
-        except NeedsThisMachine:
-            raise
-        except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
-            future.set_exception(exc)
-            return None
-        self._place.check(data, f"a call of {name}()")
+    def _build_calls(
+        self, chunk: Sequence[Invocation], receiver: Receiver, series: Series, first_index: int
+    ) -> tuple[list[Call], dict[int, Exception]]:
+        pickler = series.pickler or self._create_pickler(chunk[0][0], series)
+        number = next(self._chunks)
+        is_fixed = series.has_chunksize or self._processes.max_calls_per_child is not None  # workers count tasks
+        is_alone = self._is_metered and not series.has_chunksize
+        held_bytes = self.scheduler.held_bytes
+        calls = []
+        failures = {}
+        for index, (function, args, kwargs) in enumerate(chunk, first_index):
+            try:
+                parts, data = pickler.dumps(function, args, kwargs)
+            except (NeedsThisMachine, ConfigurationError):
+                raise
+            except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
+                failures[index] = exc
+                continue
+            context = self._find_context(function, parts[0])
+            size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
+            held_bytes += size_bytes
+            summary = None if are_plain(args, kwargs) else summarize_arguments(args, kwargs)
+            calls.append(
+                Call(context, tuple(parts[1:]), data, summary, receiver, index, number, is_fixed, is_alone, size_bytes)
+            )
+        return calls, failures
+
+    def _create_pickler(self, function: object, series: Series) -> CallPickler:
+        check = functools.partial(self._place.check, subject=f"a call of {name_function(function)}()")
+        pickler = CallPickler(self._state, self._parts, check, series.scope)
+        if series.is_frozen:
+            series.pickler = pickler
+        return pickler
+
+    def _find_context(self, function: object, part: Part) -> Context:
+        """Return the context of a call that has just been pickled. It is a new one if the call needs more state."""
+        if self._measure != self._state.measure():
+            self._contexts.clear()
+            self._send_state(name_function(function))
+            self._measure = self._state.measure()
+        if part not in self._contexts:
+            self._contexts[part] = self._create_context(function, part, tuple(sorted(self._state.own_modules)))
+        return self._contexts[part]
+
+    def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
+        return Context(
+            definition=self._definition,
+            route=self._place.find_route(name_function(function), self._state, self._get_run()),
+            function=part,
+            state=self._state_number,
+            layers=tuple(self._layers),
+            own_modules=own_modules,
+            initializer=self._initializer,
+            max_calls_per_child=self._processes.max_calls_per_child,
+        )
+
+    def _send_state(self, name: str) -> None:
+        if self._processes.initializer is None or self._initializer is not None or self._place.is_fork:
+            self._send_layers(name)
+            return
+        check = functools.partial(self._place.check, subject="the initializer")
+        part = self._parts.find(self._pickle_initializer(self._state), check)
         self._send_layers(name)
-        draft = self._draft(name, data, sorted(self._state.own_modules))
-        if initializer is not None:
-            self._initializer = self._draft(name_function(self._processes.initializer), initializer, None)
-        draft.initializer = self._initializer
-        draft.max_calls_per_child = self._processes.max_calls_per_child
-        return draft
+        context = self._create_context(self._processes.initializer, part, None)
+        self._upload(part, MIN_PART_BYTES)
+        self._initializer = draft_group(context, [], None)
 
     def _pickle_initializer(self, state: State) -> bytes:
+        initializer: Any = self._processes.initializer
         try:
-            return state.pickle_call((self._processes.initializer, self._processes.initargs, {}))
+            return state.pickle_part((functools.partial(initializer, *self._processes.initargs), None)).data
         except NeedsThisMachine:
             raise
         except Exception as exc:  # a fork would not have to pickle it
@@ -202,21 +247,26 @@ class Core:
             self._place.find_route(name, self._state, self._get_run())  # nor are the globals of a withheld module
             for layer in self._unsent:
                 self._place.announce(layer, self._state)
-            self._layers.append(self._attach(b"".join(layer.data for layer in self._unsent), _MAX_INLINE_LAYER_BYTES))
+            part = self._parts.find(b"".join(layer.data for layer in self._unsent), lambda _: None)
+            self._upload(part, _MAX_INLINE_LAYER_BYTES)
+            self._layers.append(part.source)
             self._unsent = []
 
-    def _draft(self, name: str, call: bytes, own_modules: Sequence[str] | None) -> Draft:
-        route = self._place.find_route(name, self._state, self._get_run())
-        source = self._attach(call, MAX_VALUE_BYTES // 2)
-        args = (source, self._state_number, self._layers, own_modules, self._place.may_pickle)
-        return Draft(definition=self._definition, route=route, arguments=route.encode_arguments(args, {}))
+    def _share(self, parts: Sequence[Part], *, is_full: bool) -> int:
+        """Upload those of a call's large parts that should not travel with it, and return the size of the others."""
+        size_bytes = 0
+        for part in parts:
+            if part.inline_bytes >= MIN_PART_BYTES:
+                self._upload(part, 0 if part.is_used or is_full else MAX_INLINE_PART_BYTES)
+                part.is_used = True
+                size_bytes += part.inline_bytes
+        return size_bytes
 
-    def _attach(self, data: bytes, max_inline_bytes: int) -> bytes | InputFile:
-        if len(data) <= max_inline_bytes:
-            return data
-        run = self._get_run()
-        ref = run.client.upload_input(run.job, data)
-        return InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
+    def _upload(self, part: Part, max_inline_bytes: int) -> None:
+        if isinstance(part.source, bytes) and len(part.source) > max_inline_bytes:
+            run = self._get_run()
+            ref = run.client.upload_input(run.job, part.source)
+            part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
 
 
 def _open_session(place: OtherMachines | ThisMachine, resources: ExitStack) -> Session:
@@ -241,13 +291,17 @@ def name_function(function: Any) -> str:
     return f"{_name_program() if module == '__main__' else module}.{name}"
 
 
-def _terminate_at_exit() -> None:
+def _finish_at_exit() -> None:
     is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
-    for core in list(_cores):
-        if is_interrupted or not core.is_awaited:
-            core.terminate()
+    jobs = list(_jobs.items())
+    for scheduler, is_awaited in jobs:
+        if is_interrupted or not is_awaited:
+            scheduler.terminate()
+    for scheduler, _ in jobs:
+        scheduler.close()
+        scheduler.wait()
 
 
-# This runs before the dispatcher's hook, which waits for the remaining calls.
-threading._register_atexit(_terminate_at_exit)  # type: ignore[attr-defined]
-os.register_at_fork(after_in_child=_cores.clear)
+# This runs before the dispatcher's hook, which knows only the calls that have become tasks.
+threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
+os.register_at_fork(after_in_child=_jobs.clear)

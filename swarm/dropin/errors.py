@@ -19,6 +19,8 @@ from concurrent.futures.process import _RemoteTraceback
 from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from swarm.content.call_reports import Raised, Report
 from swarm.content.call_values import Rejection
 from swarm.content.calls import MAIN_NAMES
@@ -27,7 +29,8 @@ from swarm.dropin.result_classes import check_class, write_state
 from swarm.errors import MalformedInput
 from swarm.executors.tracebacks import read_message
 from swarm.formatting.terminal import escape_line, escape_text
-from swarm.functions.exceptions import create_exception, list_imported_classes, make_encodable
+from swarm.functions.exceptions import Describer, create_exception, list_imported_classes, make_encodable
+from swarm.functions.guest import add_remedy
 from swarm.wire import MAX_REPORT_BYTES
 
 if TYPE_CHECKING:
@@ -49,6 +52,13 @@ def attach_copy(error: BaseException, pack: Callable[[object], object]) -> None:
         record = Codec().encode_result(pack(error), Encoding.JSON_IF_SMALL).data
         if len(record) <= _MAX_COPY_BYTES:
             vars(error)[_COPY] = record
+
+
+def describe_error(error: BaseException, *, is_sent: bool) -> str:
+    """Return the report of a call that fails without failing its task."""
+    if is_sent:
+        add_remedy(error)
+    return msgspec.json.encode(Report(Describer(Codec(), None).describe(error))).decode()
 
 
 def restore_exception(

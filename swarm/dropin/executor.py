@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
+import itertools
+import queue
 import threading
-from collections.abc import Callable, Iterable
+import time
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
-from swarm.content.call_text import summarize_arguments
+from swarm.dropin.calls import FutureReceiver, Invocation, Receiver, Series
 from swarm.dropin.core import Core
 from swarm.dropin.options import parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
@@ -21,6 +25,8 @@ __all__: list[str] = []
 
 P = ParamSpec("P")
 T = TypeVar("T")
+#: Iterating over these runs none of the program's code.
+_PLAIN_ITERABLES: Final = (list, tuple, range, itertools.repeat)
 
 
 class ProcessPoolExecutor(process.ProcessPoolExecutor):
@@ -63,13 +69,36 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule ``fn(*args, **kwargs)``, and return a future for its result."""
-        if not (is_child() or self._shutdown_thread or process._global_shutdown):
-            with self._core_lock:
-                if self._core is None:
-                    self._core = self._open_core()
+        if (core := self._get_core()) is not None:
+            receiver = FutureReceiver(core.scheduler.cancel_unwanted)
             with contextlib.suppress(NeedsThisMachine):
-                return self._core.submit(fn, args, kwargs, *_describe_task(fn, args, kwargs))
+                core.submit([(fn, args, kwargs)], receiver)
+                return receiver.future
         return super().submit(fn, *args, **kwargs)
+
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+        buffersize: int | None = None,
+    ) -> Iterator[T]:
+        """Return an iterator like ``map(fn, *iterables)``. Short calls are grouped, unless ``chunksize`` exceeds 1."""
+        if chunksize < 1:
+            raise ValueError("chunksize must be >= 1.")
+        if buffersize is not None and not isinstance(buffersize, int):
+            raise TypeError("buffersize must be an integer or None")
+        if buffersize is not None and buffersize < 1:
+            raise ValueError("buffersize must be None or > 0")
+        is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
+        mapping = _Map(self, fn, Series(has_chunksize=chunksize > 1, is_frozen=is_frozen), timeout)
+        rows = zip(*iterables, strict=False)
+        chunks = iter(lambda: tuple(itertools.islice(rows, chunksize)), ())
+        for chunk in itertools.islice(chunks, buffersize):
+            mapping.submit(chunk)
+        mapping.series.pickler = None  # it holds the last arguments
+        return mapping.iterate(chunks, chunksize)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the job once the submitted ones have finished."""
@@ -82,6 +111,14 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             self._core.terminate()
         self.shutdown()
 
+    def _get_core(self) -> Core | None:
+        if is_child() or self._shutdown_thread or process._global_shutdown:
+            return None
+        with self._core_lock:
+            if self._core is None:
+                self._core = self._open_core()
+            return self._core
+
     def _force_shutdown(self, operation: str) -> None:
         """Serve ``terminate_workers`` and ``kill_workers`` of Python 3.14."""
         if self._core is not None:
@@ -89,9 +126,58 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         super()._force_shutdown(operation)  # type: ignore[misc]
 
 
-def _describe_task(function: object, args: Any, kwargs: Any) -> tuple[object, str]:
-    """Return the program's function, and a summary of its arguments."""
-    if isinstance(function, functools.partial) and function.func is process._process_chunk:
-        (chunk,) = args
-        return function.args[0], summarize_arguments(chunk[0], {}, len(chunk))
-    return function, summarize_arguments(args, kwargs)
+class _Map:
+    """The calls of one ``map``. A future for each would take more time and memory than a short call."""
+
+    def __init__(self, pool: ProcessPoolExecutor, function: Any, series: Series, timeout_s: float | None) -> None:
+        arrivals: queue.SimpleQueue[tuple[int, bool, Any]] = queue.SimpleQueue()
+        self.series: Final = series
+        self._pool: Final = pool
+        self._function: Final = function
+        self._deadline: Final = None if timeout_s is None else time.monotonic() + timeout_s
+        self._arrivals: Final = arrivals
+        self._receiver: Final = Receiver(lambda *outcome: arrivals.put(outcome))
+        self._early: Final[dict[int, tuple[bool, Any]]] = {}
+        #: The chunks that need this machine. They follow all others.
+        self._fallbacks: Final[collections.deque[Future[list[Any]]]] = collections.deque()
+
+    def submit(self, chunk: Any) -> None:
+        if (core := self._pool._get_core()) is not None:
+            calls: list[Invocation] = [(self._function, args, {}) for args in chunk]
+            with contextlib.suppress(NeedsThisMachine):
+                core.submit(calls, self._receiver, self.series, self.series.count)
+                return
+        self._fallbacks.append(self._pool.submit(process._process_chunk, self._function, chunk))
+
+    def iterate(self, chunks: Iterator[Any], chunksize: int) -> Iterator[Any]:
+        """Yield the results, and submit one of the remaining chunks for each one that is read."""
+        index = 0
+        try:
+            while index < self.series.count or self._fallbacks:
+                if index % chunksize == 0 and (chunk := next(chunks, None)):
+                    self.submit(chunk)
+                if index < self.series.count:
+                    yield self._take(index)
+                    index += 1
+                else:
+                    yield from self._fallbacks[0].result(self._get_remaining_s())
+                    self._fallbacks.popleft()
+        finally:
+            self._receiver.withdraw()
+            for future in self._fallbacks:
+                future.cancel()
+
+    def _take(self, index: int) -> Any:
+        while index not in self._early:
+            try:
+                arrived, is_success, value = self._arrivals.get(timeout=self._get_remaining_s())
+            except queue.Empty:
+                raise TimeoutError from None
+            self._early[arrived] = is_success, value
+        is_success, value = self._early.pop(index)
+        if not is_success:
+            raise value
+        return value
+
+    def _get_remaining_s(self) -> float | None:
+        return None if self._deadline is None else max(0.0, self._deadline - time.monotonic())

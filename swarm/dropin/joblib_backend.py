@@ -8,13 +8,15 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final
 
-from joblib.parallel import BatchedCalls, LokyBackend
+import joblib
+from joblib.parallel import LokyBackend
 
-from swarm.content.call_text import summarize_arguments
-from swarm.dropin.core import Core
+from swarm.dropin.calls import ChunkReceiver, Series, finish_future
+from swarm.dropin.core import Core, name_function
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
 from swarm.dropin.runner import is_child
+from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import Processes
 
 __all__: list[str] = []
@@ -33,6 +35,8 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         self._options: Final = parse_options(**options)
         self._core: Core | None = None
         self._workers: Any = None
+        self._series: Series | None = None
+        self._function = ""
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **arguments: Any) -> int:
         count: int = super().effective_n_jobs(n_jobs)
@@ -60,8 +64,15 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         return max(2, self._core.count_processes())  # with 1, joblib would run the calls itself
 
     def start_call(self) -> None:
+        self._series = None
+        self._function = ""
         if self._core is not None and self._key is not None:  # otherwise, it would undo the initializer's work
             self._core.refresh()
+
+    def compute_batch_size(self) -> int:
+        if self._core is None or self._workers is not None:
+            return int(super().compute_batch_size())
+        return self._core.scheduler.suggest_chunksize(self._function)
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
         future: Future[Any] = Future()
@@ -91,12 +102,21 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
             if ensure_ready:
                 self._reconfigure()
 
+    def _create_series(self) -> Series:
+        backend, n_jobs = self.get_nested_backend()
+        configure = getattr(joblib, "parallel_config", None) or joblib.parallel_backend  # its name before joblib 1.3
+        scope = functools.partial(configure, backend, n_jobs=n_jobs)
+        return Series(has_chunksize=self.parallel.batch_size not in ("auto", 1), scope=scope)
+
     def _submit(self, batch: Any) -> Any:
         if self._core is not None:
+            self._series = self._series or self._create_series()
+            self._function = name_function(batch.items[0][0])
+            future: CallFuture[Any] = CallFuture()
+            receiver = ChunkReceiver(len(batch), functools.partial(finish_future, future, 0))
             with contextlib.suppress(NeedsThisMachine):
-                plain = BatchedCalls(batch.items, self.get_nested_backend())  # pickling the original needs loky
-                function, args, kwargs = batch.items[0]
-                return self._core.submit(plain, (), {}, function, summarize_arguments(args, kwargs, len(batch)))
+                self._core.submit(batch.items, receiver, self._series)
+                return future
         if self._workers is None:
             self._start_loky()
         return self._workers.submit(batch)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import io
+import re
 import sys
 import threading
 from typing import TYPE_CHECKING, Final, TextIO
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 _REPEATED: Final = "a call ran again with different output, which follows"
+_MARK: Final = re.compile(rb"^[0-9]{1,9}\n", re.MULTILINE)
 #: All of a program's pools share its streams.
 _lock: Final = threading.RLock()
 
@@ -57,8 +59,8 @@ class OutputRelay:
                         writers[piece.channel].show(piece)
             self._finished -= earlier
 
-    def finish(self, result: Result) -> None:
-        """Write the output of an accepted result or a final failure, except what a terminal has already shown."""
+    def finish(self, result: Result, count: int = 1) -> TaskOutput:
+        """Return the output of an accepted result or a final failure, in which ``count`` calls ran."""
         transcript = None
         try:
             transcript = self._download(result)
@@ -69,13 +71,8 @@ class OutputRelay:
             if _has_terminal():
                 self._finished.add(result.task)
             if transcript is None:
-                return
-            _write_transcript(transcript, writers or _create_writers())
-            if transcript.dropped_bytes:
-                _warn(
-                    f"the last {transcript.dropped_bytes:,} bytes of the output of {result.subject} were dropped; "
-                    f"the limit is {format_bytes(MAX_OUTPUT_BYTES)} per call"
-                )
+                return TaskOutput(Transcript(), _create_writers(), count, result.subject)
+            return TaskOutput(transcript, writers or _create_writers(), count, result.subject)
 
     def _download(self, result: Result) -> Transcript | None:
         if (relayed := _find_output(result)) is None:
@@ -89,8 +86,33 @@ class OutputRelay:
         return decode_transcript(data) if data else None
 
 
+class TaskOutput:
+    """A task's output, divided among its calls."""
+
+    def __init__(self, transcript: Transcript, writers: dict[Channel, _Writer], count: int, subject: str) -> None:
+        self._writers: Final = writers
+        self._subject: Final = subject
+        self._last: Final = count - 1
+        self._dropped_bytes: Final = transcript.dropped_bytes
+        self._ranges: Final = _divide(transcript, self._last)
+        continued = [one.accept(transcript.channels.get(channel, bytearray())) for channel, one in writers.items()]
+        if not all(continued):
+            _warn(_REPEATED)
+
+    def write(self, index: int) -> None:
+        """Write a call's output, except what a terminal has already shown."""
+        with _lock:
+            for channel, start, end in self._ranges.pop(index, ()):
+                self._writers[channel].write(start, end)
+            if index == self._last and self._dropped_bytes:
+                _warn(
+                    f"the last {self._dropped_bytes:,} bytes of the output of {self._subject} were dropped; "
+                    f"the limit is {format_bytes(MAX_OUTPUT_BYTES)} per call"
+                )
+
+
 class _Writer:
-    """One channel of one call."""
+    """One channel of one task."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel: Final = channel
@@ -98,6 +120,7 @@ class _Writer:
         #: The sizes of what was written while the call ran, and of what has been written since it finished.
         self._shown_bytes = 0
         self._written_bytes = 0
+        self._last_end = -1
 
     def show(self, piece: Piece) -> None:
         """Write live output to a terminal. After a gap, the rest waits for the result."""
@@ -122,11 +145,12 @@ class _Writer:
         self._data = data
         if not is_continued:
             self._shown_bytes = 0
-        if self._channel is not Channel.LOG:
-            self._written_bytes = self._shown_bytes
         return is_continued
 
-    def write_until(self, end: int) -> None:
+    def write(self, start: int, end: int) -> None:
+        if start != self._last_end:
+            self._written_bytes = start if self._channel is Channel.LOG else max(start, self._shown_bytes)
+        self._last_end = end
         if end <= self._written_bytes:
             return
         if self._channel is Channel.LOG:
@@ -167,7 +191,8 @@ class _Writer:
         errors: set[str] = set()
         while (newline := self._data.find(b"\n", start, end)) >= 0:
             try:
-                emit_record(bytes(self._data[start:newline]), selects)
+                if not _MARK.match(self._data, start):
+                    emit_record(bytes(self._data[start:newline]), selects)
             except Exception as exc:  # noqa: BLE001 -- the program's filters and handlers must not stop the pool
                 errors.add(str(exc))
             start = newline + 1
@@ -180,12 +205,23 @@ def _create_writers() -> dict[Channel, _Writer]:
     return {channel: _Writer(channel) for channel in Channel}
 
 
-def _write_transcript(transcript: Transcript, writers: dict[Channel, _Writer]) -> None:
-    continued = [writer.accept(transcript.channels.get(channel, bytearray())) for channel, writer in writers.items()]
-    if not all(continued):
-        _warn(_REPEATED)
+def _divide(transcript: Transcript, last: int) -> dict[int, list[tuple[Channel, int, int]]]:
+    """Return the ranges of each call's output, in order. Whatever follows the final mark belongs to the last call."""
+    calls: dict[int, list[tuple[Channel, int, int]]] = {}
+    ranges: list[tuple[Channel, int, int]] = []
+    reached = dict.fromkeys(Channel, 0)
     for channel, end in transcript.iter_runs():
-        writers[channel].write_until(end)
+        if channel is Channel.LOG:
+            for mark in _MARK.finditer(transcript.channels.get(channel, b""), reached[channel], end):
+                ranges.append((channel, reached[channel], mark.start()))
+                calls.setdefault(min(int(mark[0]), last), []).extend(ranges)
+                ranges.clear()
+                reached[channel] = mark.end()
+        if end > reached[channel]:
+            ranges.append((channel, reached[channel], end))
+            reached[channel] = end
+    calls.setdefault(last, []).extend(ranges)
+    return calls
 
 
 def _find_output(result: Result) -> RelayedOutput | None:

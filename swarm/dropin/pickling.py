@@ -17,7 +17,7 @@ import pkgutil
 import random
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
@@ -103,6 +103,58 @@ class Pickler(_Base):  # type: ignore[misc]
             case (_, _, (dict(attributes), _), *_) if issubclass(type(value), type):
                 attributes["__qualname__"] = value.__qualname__
         return reduced
+
+
+class Pickled:
+    """A value's pickle. It refers to the objects that it shares with earlier ones, so that they keep their identity.
+
+    A reference is the position of an earlier pickle, and an index in its memo, or None for its whole value.
+    """
+
+    def __init__(
+        self, value: object, earlier: Sequence[Pickled], known: Mapping[str, object], inspect: Callable[[Any], None]
+    ) -> None:
+        self._value: Final = value
+        self._earlier: Final[Sequence[Pickled]] = earlier
+        # Looking up each object is slow, and few arguments share any with their function.
+        if len(earlier) <= 1:
+            self._dump(Pickler(known, inspect))
+        if len(earlier) > 1 or (earlier and self._overlaps(earlier[0])):
+            self._dump(_ReferringPickler(known, inspect, earlier))
+
+    @functools.cached_property
+    def references(self) -> dict[int, int | None]:
+        """The index of each object whose identity matters, by ID."""
+        memo = self._pickler.memo.copy()
+        found = {key: index for key, (index, one) in memo.items() if _has_identity(one)}
+        return found | {id(self._value): None}
+
+    def _overlaps(self, function: Pickled) -> bool:
+        return len(function.references) > 1 and not function.references.keys().isdisjoint(self._pickler.memo.copy())
+
+    def _dump(self, pickler: Pickler) -> None:
+        for other in self._earlier:
+            pickler._cells.update(other._pickler._cells)
+        self._pickler: Pickler = pickler
+        self.data = pickler.dumps(self._value)
+
+
+class _ReferringPickler(Pickler):
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None], earlier: Sequence[Pickled]) -> None:
+        self._references: Final = list(enumerate(one.references for one in earlier))
+        super().__init__(known, inspect)
+
+    def persistent_id(self, value: object) -> tuple[int, int | None] | None:
+        for position, references in self._references:
+            if id(value) in references:
+                return position, references[id(value)]
+        return None
+
+
+def _has_identity(value: Any) -> bool:
+    if type(value) in (str, bytes, tuple):
+        return False
+    return not is_definition(value) or "<" in getattr(value, "__qualname__", "")
 
 
 def dumps(value: object) -> bytes:

@@ -7,6 +7,7 @@ import math
 import os
 import random
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -21,7 +22,7 @@ from swarm.dropin.logs import describe_logging
 from swarm.dropin.options import Options
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.restrictions import NeedsThisMachine, SecretCheck
-from swarm.dropin.routes import LOCAL_HINT, NOTICES, LocalPickledRoute, SentPickledRoute
+from swarm.dropin.routes import LOCAL_HINT, NOTICES, LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.settings import list_variables, read_settings
 from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
@@ -29,7 +30,7 @@ from swarm.formatting import shell
 from swarm.functions.imports import resolve_import
 from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
-from swarm.pool.routes import Route, format_worker_command
+from swarm.pool.routes import format_worker_command
 from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
@@ -52,9 +53,13 @@ class OtherMachines(SharedSwarm):
     Attributes:
         is_fork: The processes already have the program's globals, and have run its initializer.
         may_pickle: Results are unpickled.
+        size: The number of calls that can run at once, or 0 until that is known.
+        round_trip_s: The time of the quickest request to the root.
     """
 
     is_fork = False
+    size = 0
+    round_trip_s = math.inf
 
     def __init__(self, processes: Processes, options: Options) -> None:
         super().__init__(processes, options.client, os.environ)
@@ -116,12 +121,21 @@ class OtherMachines(SharedSwarm):
                 hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
                 "or run this program with a version of Python that the workers have",
             )
-        cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
-        size = self.max_running or sum(min(count, self._limit or count) for count in cores)
-        self.protected_calls = size + 1  # as in ProcessPoolExecutor
-        return size
+        self._resize(support)
+        return self.size
 
-    def find_route(self, name: str, state: State, run: Run) -> Route:
+    def recount(self, run: Run) -> None:
+        labels = (*self.job_options.labels, _PYTHON_LABEL)
+        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
+        if support is not None and support.workers:
+            self._resize(support)
+
+    def _resize(self, support: KindSupport) -> None:
+        cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
+        self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
+        self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
+
+    def find_route(self, name: str, state: State, run: Run) -> PickledRoute:
         """Return a function's route. It has a new bundle if the pickles need further modules."""
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
@@ -154,7 +168,9 @@ class OtherMachines(SharedSwarm):
             self._relay.poll()
 
     def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
+        started_at = time.monotonic()
         support = run.client.kind_support(CODE_KIND, labels=labels, trusted=trusted)
+        self.round_trip_s = min(self.round_trip_s, time.monotonic() - started_at)
         if support is None or not support.may_send_code:
             owner = shell.quote(run.client.account().owner)
             hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
@@ -166,12 +182,14 @@ class ThisMachine(LocalSwarm):
     """The local swarm. Its processes are forks of the program, or else new interpreters that get its globals."""
 
     may_pickle = True
+    round_trip_s = 0.0
 
     def __init__(self, processes: Processes, options: Options) -> None:
         if options.job.reward_wei:
             raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
         super().__init__(processes, options.job.labels, os.environ)
         self.job_options: Final = attrs.evolve(options.job, trusted_only=False)
+        self.size: Final = self._size
         self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
         self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
         initializer = None
@@ -197,7 +215,10 @@ class ThisMachine(LocalSwarm):
     def wait_for_processes(self, _run: Run) -> int:
         return self._size
 
-    def find_route(self, name: str, _state: State, _run: Run) -> Route:
+    def recount(self, run: Run) -> None:
+        pass
+
+    def find_route(self, name: str, _state: State, _run: Run) -> PickledRoute:
         return LocalPickledRoute(name=name, is_task=False, local=self._local)
 
 

@@ -6,21 +6,20 @@ those is replaced, so ``map``, ``imap``, ``apply_async`` and the others are the 
 
 from __future__ import annotations
 
-import contextlib
 import functools
+import logging
 import multiprocessing
 import multiprocessing.pool
 import threading
 import weakref
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future
 from concurrent.futures.process import _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import SimpleNamespace
 from typing import Any, Final
 
-from swarm.content.call_text import summarize_arguments
+from swarm.dropin.calls import ChunkReceiver, Invocation, Receiver, Series
 from swarm.dropin.core import Core
 from swarm.dropin.options import parse_options
 from swarm.dropin.restrictions import NeedsThisMachine
@@ -31,7 +30,7 @@ from swarm.process.platform import count_cores
 __all__: list[str] = []
 
 #: ``imap`` reads this many tasks ahead, because its input may be endless.
-_MAX_UNFINISHED: Final = 2000
+_MAX_UNFINISHED: Final = 10_000
 _standard: Any = multiprocessing.pool
 
 #: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
@@ -74,6 +73,8 @@ class Pool(multiprocessing.pool.Pool):
         self._fallback: Any = None
         self._delivering: Final = threading.RLock()
         self._core: Final = None if is_child() else Core(self._arguments, parse_options(**options), is_awaited=False)
+        #: The series of the ``map`` that a thread is submitting.
+        self._mapping: Final = threading.local()
         self._is_unused = True
         self._state = RUN
         if self._core is None or not self._core.accepts_initializer():
@@ -116,26 +117,39 @@ class Pool(multiprocessing.pool.Pool):
         if self._core is not None:
             self._core.close(wait=True)
 
+    def _map_async(self, func: Any, iterable: Any, mapper: Any, chunksize: int | None = None, *callbacks: Any) -> Any:
+        if not hasattr(iterable, "__len__"):  # a generator may use this pool too
+            iterable = list(iterable)
+        is_frozen = type(iterable) in (list, tuple, range)
+        self._mapping.series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen)
+        try:
+            return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]
+        finally:
+            vars(self._mapping).clear()
+
     def _put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:
         tasks, set_length = item
         self._is_unused = False
         if set_length is None:
+            series = vars(self._mapping).pop("series", None)
             for task in tasks:
-                self._submit(*task)
+                self._submit(task, series)
         else:
             self._count(1)
             threading.Thread(target=self._feed, args=(tasks, set_length), name="pool_imap", daemon=True).start()
 
     def _feed(self, tasks: Iterable[_Task], set_length: Callable[[int], None]) -> None:
         length = 0
+        series = Series()
         for task in tasks:
             with self._changed:
                 self._changed.wait_for(lambda: self._unfinished < _MAX_UNFINISHED or self._state == TERMINATE)
             if self._state == TERMINATE:
                 return
             length += 1
+            series.has_chunksize = task[2] is _standard.mapstar
             try:
-                self._submit(*task)
+                self._submit(task, series)
             except Exception as exc:  # noqa: BLE001 -- the iterator raises it
                 self._count(1)
                 self._finish(task[0], task[1], False, exc)
@@ -143,26 +157,36 @@ class Pool(multiprocessing.pool.Pool):
         set_length(length)
         self._count(-1)
 
-    def _submit(self, key: int, index: int, function: Callable[..., Any], args: Any, kwargs: Any) -> None:
+    def _submit(self, task: _Task, series: Series | None) -> None:
+        key, index, function, args, kwargs = task
         finish = functools.partial(self._finish, key, index)
         self._count(1)
         try:
             if function is _standard._helper_reraises_exception:  # the input's iterator has failed
                 finish(False, args[0])
-            elif future := self._submit_to_swarm(function, args, kwargs):
-                future.add_done_callback(functools.partial(_read_future, finish))
-            else:
+            elif not self._submit_to_swarm((function, args, kwargs), series, finish):
                 callbacks = (functools.partial(finish, True), functools.partial(finish, False))
                 self._get_fallback().apply_async(function, args, kwargs, *callbacks)
         except BaseException:
             self._count(-1)
             raise
 
-    def _submit_to_swarm(self, function: Callable[..., Any], args: Any, kwargs: Any) -> Future[Any] | None:
-        if self._core is not None:
-            with contextlib.suppress(NeedsThisMachine):
-                return self._core.submit(function, args, kwargs, *_describe_task(function, args, kwargs))
-        return None
+    def _submit_to_swarm(self, task: Invocation, series: Series | None, finish: Callable[[bool, Any], None]) -> bool:
+        if self._core is None:
+            return False
+        try:
+            calls = _list_calls(*task)
+        except Exception as exc:  # noqa: BLE001 -- the arguments are not iterable, which a standard worker reports
+            finish(False, exc)
+            return True
+        receiver = Receiver(lambda _, is_success, value: finish(is_success, value))
+        if _is_chunk(task[0]):
+            receiver = ChunkReceiver(len(calls), finish)
+        try:
+            self._core.submit(calls, receiver, series)
+        except NeedsThisMachine:
+            return False
+        return True
 
     def _get_fallback(self) -> Any:
         with self._changed:
@@ -175,11 +199,15 @@ class Pool(multiprocessing.pool.Pool):
                 self._fallback = pool
             return self._fallback
 
-    def _finish(self, key: int, index: int, is_success: bool, value: object) -> None:
+    def _finish(self, key: int, index: int, is_success: bool, value: Any) -> None:
+        if not is_success and isinstance(value.__cause__, _RemoteTraceback):
+            object.__setattr__(value, "__cause__", _standard.RemoteTraceback(value.__cause__.tb))  # it may be frozen
         try:
             with self._delivering:
                 if self._state != TERMINATE and key in self._cache:
                     self._cache[key]._set(index, (is_success, value))
+        except (Exception, SystemExit):  # the other calls of its group must still finish
+            logging.getLogger("swarm.pool").exception("A callback of the pool failed.")
         finally:
             self._count(-1)
 
@@ -189,20 +217,13 @@ class Pool(multiprocessing.pool.Pool):
             self._changed.notify_all()
 
 
-def _describe_task(function: object, args: Any, kwargs: Any) -> tuple[object, str]:
-    """Return the program's function, and a summary of its arguments."""
-    if function is _standard.mapstar or function is _standard.starmapstar:
-        mapped, chunk = args[0]
-        return mapped, summarize_arguments(chunk[:1] if function is _standard.mapstar else chunk[0], {}, len(chunk))
-    return function, summarize_arguments(args, kwargs)
+def _is_chunk(function: object) -> bool:
+    return function is _standard.mapstar or function is _standard.starmapstar
 
 
-def _read_future(finish: Callable[[bool, object], None], future: Future[Any]) -> None:
-    try:
-        value = future.result()
-    except BaseException as exc:  # noqa: BLE001 -- it is the call's own
-        if isinstance(exc.__cause__, _RemoteTraceback):
-            object.__setattr__(exc, "__cause__", _standard.RemoteTraceback(exc.__cause__.tb))  # it may be frozen
-        finish(False, exc.with_traceback(None))
-    else:
-        finish(True, value)
+def _list_calls(function: Callable[..., Any], args: Any, kwargs: Any) -> list[Invocation]:
+    """Return the program's own calls in a task of the standard pool."""
+    if not _is_chunk(function):
+        return [(function, tuple(args), {**kwargs})]
+    mapped, items = args[0]
+    return [(mapped, (item,) if function is _standard.mapstar else tuple(item), {}) for item in items]

@@ -21,7 +21,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, SCALAR_TYPES, Rejection, TooLarge, name_type
-from swarm.content.packed_results import OBJECTS, PICKLE
+from swarm.content.packed_results import ERROR, OBJECTS, PICKLE
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder
@@ -59,7 +59,7 @@ def pack_result(
     Raises:
         UnsupportedValue: The result needs pickle, which is not allowed. The errors of ``dumps`` pass through.
     """
-    if not _is_envelope(value) and _is_plain(value):
+    if type(value) in _ATOMS or (not _is_envelope(value) and _is_plain(value)):
         return value
     if may_pickle:
         return {PICKLE: dumps(value)}
@@ -89,7 +89,7 @@ def unpack_result(
 
 
 def _is_envelope(value: object) -> bool:
-    return type(value) is dict and len(value) == 1 and (PICKLE in value or OBJECTS in value)
+    return type(value) is dict and len(value) == 1 and (PICKLE in value or OBJECTS in value or ERROR in value)
 
 
 def _is_atom(kind: type) -> bool:

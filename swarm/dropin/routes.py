@@ -10,18 +10,19 @@ from typing import Any, Final
 import attrs
 
 from swarm.api.results import Result
-from swarm.content.call_reports import Report
+from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.environment import Kind
+from swarm.content.packed_results import ERROR
 from swarm.dropin.errors import restore_exception
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.results import unpack_result
-from swarm.errors import SwarmError
+from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
-from swarm.model import Cid, Reason
-from swarm.pool.futures import CallFuture
+from swarm.model import Cid, Reason, Status
+from swarm.pool.futures import CallFuture, force_cancel, succeed
 from swarm.pool.notices import Notices
-from swarm.pool.routes import LocalRoute, Route
+from swarm.pool.routes import UNREADABLE, LocalRoute, Route
 from swarm.pool.sent_code import SentRoute
 
 __all__: list[str] = []
@@ -39,15 +40,19 @@ NOTICES: Final = Notices(
 )
 
 
-class _PickledRoute(Route):
+class PickledRoute(Route):
     """What both routes have in common. See ``unpack_result`` for the attributes."""
 
     __slots__ = ()
     own_modules: Collection[str] = ()
     may_pickle = True
 
-    def _read_value(self, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> object:
-        return self._unpack(super()._read_value(result, stream))
+    def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
+        if result.status is Status.CANCELLED:
+            force_cancel(future)
+        else:
+            succeed(future, result)
 
     def _unpack(self, packed: object) -> object:
         return unpack_result(packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads)
@@ -59,24 +64,90 @@ class _PickledRoute(Route):
 
 
 @attrs.frozen(kw_only=True)
-class LocalPickledRoute(_PickledRoute, LocalRoute):
+class LocalPickledRoute(PickledRoute, LocalRoute):
     kind: str = LOCAL_KIND
 
 
 @attrs.frozen(kw_only=True)
-class SentPickledRoute(_PickledRoute, SentRoute):
+class SentPickledRoute(PickledRoute, SentRoute):
     kind: str = CODE_KIND
     relay: OutputRelay
     own_modules: Collection[str]
     may_pickle: bool
 
-    def deliver(self, result: Result, future: CallFuture[Any], stream: Callable[[Cid], Iterator[bytes]]) -> None:
-        self.relay.finish(result)
-        super().deliver(result, future, stream)
 
-    def _fail(self, future: CallFuture[Any], error: BaseException) -> None:
-        """Also report a failure that the program would not have had by itself, because it may ignore exceptions."""
-        if isinstance(error, SwarmError | OSError | ImportError | MemoryError):
+class Outcomes:
+    """The outcomes of the calls of a finished task.
+
+    Attributes:
+        count: The number of calls that ran. It is 0 if the task has failed as a whole, with one error for all calls.
+        took_s: The time that they took, if it is known.
+    """
+
+    def __init__(self, route: PickledRoute, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        self.result: Final = result
+        self.count = 0
+        self.took_s: float | None = None
+        self._route: Final = route
+        self._entries: list[Any] = []
+        self._error: BaseException | None = None
+        if result.status is Status.COMPLETED:
+            self._decode(stream)
+        else:
+            self._error = route.read_failure(result)
+            if result.reason == Reason.EXECUTOR_ERROR and decode_report(result.report).error is not None:
+                self.count = 1
+        self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
+
+    def read(self, index: int) -> tuple[bool, Any]:
+        """Write a call's output. Return whether it has succeeded, and its value or exception."""
+        if self._output is not None:
+            self._output.write(index)
+        error = self._error
+        if error is None:
+            try:
+                if (raised := _read_raised(self._entries[index])) is None:
+                    return True, self._route._unpack(self._entries[index])
+                error = restore_exception(self.result, Report(raised), unpack=self._route._unpack)
+            except (Exception, SystemExit) as exc:  # noqa: BLE001 -- unpickling may raise anything
+                error = self._describe_unreadable(exc)
+        # The program would not have had such a failure by itself, and it may ignore exceptions.
+        if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):
+            name = self._route.name
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
-            NOTICES.add(f"A call of {self.name}() failed on its worker:\n  {cause:.500}", key=f"{self.name} failed")
-        super()._fail(future, error)
+            NOTICES.add(f"A call of {name}() failed on its worker:\n  {cause:.500}", key=f"{name} failed")
+        return False, error
+
+    def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:
+        """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""
+        if isinstance(self._route, SentPickledRoute):
+            for index, raised in enumerate(map(_read_raised, self._entries)):
+                if raised is not None and (has_new_packages or _is_import_error(raised)):
+                    yield index
+
+    def _decode(self, stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        try:
+            entries = self._route._read_value(self.result, stream)
+        except MalformedInput as exc:
+            self._error = self._describe_unreadable(exc)
+            return
+        if type(entries) is not list or not entries or self.result.manifest is None:
+            self._error = self._describe_unreadable("it is not a list of results")
+            return
+        self._entries = entries
+        self.count = len(entries)
+        self.took_s = self.result.manifest.outcomes[0].took_s
+
+    def _describe_unreadable(self, cause: object) -> TaskError:
+        message = f"the result cannot be read: {escape_line(str(cause))}"
+        return TaskError(self._route.name, self.result.task, UNREADABLE, message)
+
+
+def _read_raised(entry: object) -> Raised | None:
+    if type(entry) is dict and len(entry) == 1 and type(entry.get(ERROR)) is str:
+        return decode_report(entry[ERROR]).error
+    return None
+
+
+def _is_import_error(raised: Raised | None) -> bool:
+    return raised is not None and (("builtins", "ImportError") in raised.classes or _is_import_error(raised.cause))

@@ -1,4 +1,4 @@
-"""The function that a worker's child runs for each call of a drop-in, and the steps of which a layer consists."""
+"""The function that a worker's child runs for each group of a drop-in's calls, and the steps of a layer."""
 
 from __future__ import annotations
 
@@ -14,23 +14,31 @@ import pickle
 import pkgutil
 import random
 import sys
+import time
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any, BinaryIO, Final
 
-from swarm.dropin.errors import attach_copy
+from swarm.content.packed_results import ERROR
+from swarm.content.serialization.files import File
+from swarm.content.transcripts import LOG_VARIABLE
+from swarm.dropin.errors import attach_copy, describe_error
 from swarm.dropin.logs import forward_logging
 from swarm.dropin.pickling import MAIN, dumps
 from swarm.dropin.results import pack_result
 from swarm.dropin.settings import apply_settings, apply_warning_filters
 from swarm.errors import ConfigurationError
+from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []
 
 #: A pickle, or the file that has it.
 Source = bytes | Path
+#: A group ends once its results and its output have this size.
+_MAX_GROUP_BYTES: Final = 4_000_000
+_NUMBERS: Final = frozenset({int, float, bool, type(None)})
 
 
 class _Loader:
@@ -50,15 +58,15 @@ class _Loader:
     def readline(self) -> bytes:
         return self._file.readline()
 
-    def load(self, layers: Sequence[Source], call: Source) -> Any:
+    def load(self, layers: Sequence[Source], load_call: Callable[[], Any]) -> Any:
         """Load the new layers, and then a call. What the modules print on import has been printed by the program."""
         if len(layers) <= self._count:
-            return _load_pickle(call)
+            return load_call()
         added = [rule for rule in warnings.filters if self._count and rule not in self._filters]
         with _hide_output():
             for layer in layers[self._count :]:
                 self._load_layer(layer)
-            loaded = _load_pickle(call)
+            loaded = load_call()
         self._filters = apply_warning_filters(self.settings, added)
         if "logging" in self.settings:
             forward_logging(self.settings["logging"])
@@ -81,27 +89,128 @@ class _Loader:
 _process: Final = SimpleNamespace(loader=_Loader(-1), has_run=False)
 
 
-def run(call: Source, state: int, layers: Sequence[Source], own_modules: Sequence[str] | None, may_pickle: bool) -> Any:
-    """Run a pickled call, and return its packed result.
+class _Part:
+    """A loaded ``Pickled``."""
+
+    def __init__(self, source: Source, earlier: Sequence[_Part]) -> None:
+        self.source: Final = source
+        with _open(source) as file:
+            self._unpickler: Final = _PartUnpickler(file)
+            self._unpickler.earlier = tuple(earlier)
+            self.value: Final = self._unpickler.load()
+
+    @functools.cached_property
+    def memo(self) -> Any:
+        return self._unpickler.memo.copy()
+
+
+class _PartUnpickler(pickle.Unpickler):
+    earlier: Sequence[_Part]
+
+    def persistent_load(self, reference: tuple[int, int | None]) -> Any:
+        position, index = reference
+        return self.earlier[position].value if index is None else self.earlier[position].memo[index]
+
+
+class _Group:
+    """The loader of a group's calls, and the keeper of their results."""
+
+    def __init__(self, parts: Sequence[Source], limit_s: float | None, count_written: Callable[[], int | None]) -> None:
+        self.results: Final[list[object]] = []
+        self.is_sent: Final = LOG_VARIABLE in os.environ
+        self._parts: Final = parts
+        self._deadline: Final = None if limit_s is None else time.monotonic() + limit_s
+        self._chunk = -1
+        self._loaded: Final[list[_Part]] = []
+        self._size_bytes = 0
+        self._count_written: Final = count_written
+        self._written_bytes = count_written()
+        self._directory = os.curdir
+        with contextlib.suppress(OSError):  # it has been removed
+            self._directory = os.getcwd()
+
+    def load(self, chunk: int, positions: Sequence[int], data: bytes) -> tuple[Any, ...]:
+        """Return a call's function, scope and arguments. As in the standard pools, only a chunk shares objects."""
+        loaded = self._loaded
+        if chunk != self._chunk:
+            self._chunk = chunk
+            loaded.clear()
+        for count, position in enumerate((0, *positions)):
+            if count == len(loaded) or loaded[count].source is not self._parts[position]:
+                loaded[count:] = [_Part(self._parts[position], loaded[:count])]
+        return *loaded[0].value, *_Part(data, loaded).value
+
+    def prepare_next(self) -> bool:
+        """Separate the last call from the next one. Return False if that should go to another task."""
+        if type(self.results[-1]) not in _NUMBERS:  # the next call may change the same object
+            data = pickle.dumps(self.results[-1], pickle.HIGHEST_PROTOCOL)
+            if self._deadline is not None and File.__module__.encode() in data:  # or the same file
+                return False
+            self.results[-1] = pickle.loads(data)  # noqa: S301
+            self._size_bytes += len(data)
+        with contextlib.suppress(OSError, ValueError, AttributeError):  # a call may close or replace the streams
+            if self.is_sent:
+                self._mark_output()
+            os.chdir(self._directory)
+        return self._deadline is None or (time.monotonic() < self._deadline and self._size_bytes < _MAX_GROUP_BYTES)
+
+    def _mark_output(self) -> None:
+        """End a call's output with its index. That waits for the worker, so a call that wrote nothing skips it."""
+        sys.stdout.flush()
+        sys.stderr.flush()
+        written_bytes = self._count_written()
+        if written_bytes is None or written_bytes != self._written_bytes:
+            self._size_bytes += (written_bytes or 0) - (self._written_bytes or 0)
+            descriptor = int(os.environ[LOG_VARIABLE])
+            os.write(descriptor, b"%d\n" % (len(self.results) - 1))
+            os.read(descriptor, 1)
+            self._written_bytes = self._count_written()
+
+
+def run(  # noqa: PLR0917 -- every task would repeat the keywords
+    parts: Sequence[Source],
+    calls: bytes,
+    state: int,
+    layers: Sequence[Source],
+    own_modules: Sequence[str] | None,
+    may_pickle: bool,
+    limit_s: float | None,
+) -> list[object]:
+    """Run a group of calls, and return the packed result or the exception of each one that ran.
+
+    An exception of the first call fails the task, so a completed task always has a call that succeeded.
 
     Args:
-        call: The function, its arguments and its keyword arguments.
+        parts: The function, and then the large arguments.
+        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments.
         state: The number of the ``State`` to which the layers belong.
         layers: The program's globals. A fork of the program needs none.
-        own_modules: The modules whose classes the result may have, or None to discard the result.
+        own_modules: The modules whose classes a result may have, or None to discard the results.
         may_pickle: The caller unpickles results.
+        limit_s: The time after which no further call starts, or None if the program has chosen the group.
     """
     _process.has_run = True
     if _process.loader.number != state:
         _process.loader = _Loader(state)
-    function, args, kwargs = _process.loader.load(layers, call)
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
-    try:
-        value = function(*args, **kwargs)
-    except BaseException as exc:
-        attach_copy(exc, pack)
-        raise
-    return None if own_modules is None else pack(value)
+    with open_write_counter() as count_written:
+        group = _Group(parts, limit_s, count_written)
+        for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
+            if index and not group.prepare_next():
+                break
+            try:
+                function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
+                with (scope or contextlib.nullcontext)():
+                    value = function(*args, **kwargs)
+                group.results.append(None if own_modules is None else pack(value))
+            except BaseException as exc:
+                attach_copy(exc, pack)
+                if not index:
+                    raise
+                group.results.append({ERROR: describe_error(exc, is_sent=group.is_sent)})
+                if not group.is_sent:  # if a later call crashed, this one would run again
+                    break
+    return group.results
 
 
 def is_child() -> bool:
@@ -159,11 +268,6 @@ def check_global(module: str, name: str, kind: str) -> None:
 
 def _open(source: Source) -> BinaryIO:
     return source.open("rb") if isinstance(source, Path) else io.BytesIO(source)
-
-
-def _load_pickle(source: Source) -> Any:
-    with _open(source) as file:
-        return pickle.load(file)  # noqa: S301 -- this process runs the requester's code anyway
 
 
 @contextlib.contextmanager

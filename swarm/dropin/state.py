@@ -18,7 +18,7 @@ import re
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from multiprocessing.pool import Pool
 from pathlib import Path
@@ -26,7 +26,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin import library_options, runner
-from swarm.dropin.pickling import MAIN, Pickler, find_main_name, is_definition
+from swarm.dropin.pickling import MAIN, Pickled, Pickler, find_main_name, is_definition
 from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
@@ -92,9 +92,13 @@ class State:
         self._unpicklable: Final[dict[str, object]] = {}
         self._pickler: Final = Pickler(self._unpicklable)
 
-    def pickle_call(self, call: object) -> bytes:
-        """Pickle a function with its arguments, and note the globals that they use."""
-        return Pickler(self._namespaces[MAIN], self._inspect).dumps(call)
+    def pickle_part(self, value: object, earlier: Sequence[Pickled] = ()) -> Pickled:
+        """Pickle a function or arguments, and note the globals that they use."""
+        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
+
+    def measure(self) -> tuple[int, ...]:
+        """Return a value that changes whenever a pickle needs something new."""
+        return len(self._visited), len(self.modules), len(self.names), len(self._referenced)
 
     def pickle_step(self, function: Callable[..., None], *args: object) -> bytes:
         """Return a part of the next layer that calls a function."""

@@ -63,6 +63,7 @@ class PendingCall:
         task_id: None until the root has accepted the task.
         replaced: Its earlier tasks, if it has been repeated.
         withdrawn: A task that the pool has cancelled, in order to repeat it.
+        on_stored: Called with each of its tasks, once the root has accepted that.
     """
 
     number: int
@@ -73,6 +74,7 @@ class PendingCall:
     task_id: TaskId | None = None
     replaced: tuple[TaskId, ...] = ()
     withdrawn: TaskId | None = None
+    on_stored: Callable[[TaskId], None] | None = None
 
 
 def unwrap_call(

@@ -58,10 +58,12 @@ class Dispatcher:
 
     Attributes:
         connected: The outcome of ``open_session``.
+        on_poll: Called about once a second while the job runs.
     """
 
     def __init__(self, swarm: SharedSwarm, open_session: Callable[[ExitStack], Session]) -> None:
         self.connected: Final[Future[Session]] = Future()
+        self.on_poll: Callable[[], None] = lambda: None
         self._swarm: Final = swarm
         #: Guards the following attributes, and wakes their waiters. Only the sender removes calls from the queues.
         self._changed: Final = threading.Condition()
@@ -106,7 +108,7 @@ class Dispatcher:
         with self._changed:
             if wait_s != 0 and not self._changed.wait_for(self._has_room, wait_s):
                 raise TimeoutError
-            self._check_open()
+            self.check_open()
             self._pending[call.number] = call
             self._unsent.append(call)
             self._unsent_bytes += _measure(call)
@@ -121,7 +123,7 @@ class Dispatcher:
         def get_remaining_s() -> float | None:
             return None if deadline is None else max(0.0, deadline - time.monotonic())
 
-        self._check_open()
+        self.check_open()
         run = self.connected.result(get_remaining_s()).run
 
         def check_and_upload() -> ContentRef:
@@ -207,7 +209,7 @@ class Dispatcher:
     def _has_room(self) -> bool:
         return self._unsent_bytes < MAX_UNSENT_BYTES or self._is_closed
 
-    def _check_open(self) -> None:
+    def check_open(self) -> None:
         if self._error is not None:
             raise _describe_break(self._error)
         if self._is_closed:
@@ -381,6 +383,8 @@ class Dispatcher:
         for call, task_id in zip(tasks, receipt.tasks, strict=True):
             call.task_id = task_id
             assign_id(call.future, task_id)
+            if call.on_stored is not None:
+                call.on_stored(task_id)
 
     def _build_tasks(self, session: Session, batch: Sequence[PendingCall]) -> dict[PendingCall, NewTask]:
         """Return the tasks of the calls whose arguments the root has accepted, in order."""
@@ -438,6 +442,7 @@ class Dispatcher:
         while True:
             self._threads.stopped.sleep(CHECK_INTERVAL_S)
             self._swarm.poll()
+            self.on_poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
             if session.watcher.check(self._list_pending()):

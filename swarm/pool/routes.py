@@ -106,13 +106,13 @@ class Route:
         if result.status is Status.CANCELLED:
             force_cancel(future)
         elif result.status is not Status.COMPLETED:
-            self._fail(future, self.read_failure(result))
+            fail(future, self.read_failure(result))
         else:
             try:
                 value = self._read_value(result, stream)
             except MalformedInput as exc:
                 message = f"the result cannot be read: {escape_line(str(exc))}"
-                self._fail(future, TaskError(self.name, result.task, UNREADABLE, message))
+                fail(future, TaskError(self.name, result.task, UNREADABLE, message))
             else:
                 succeed(future, value)
 
@@ -130,9 +130,6 @@ class Route:
         """Return the heading and the remedy for a list of stamps that differ on a worker."""
         heading = f"Results may differ from this program's, because worker {shorten_address(worker)} has:"
         return heading, "Update that worker, and restart it."
-
-    def _fail(self, future: CallFuture[Any], error: BaseException) -> None:
-        fail(future, error)
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> TaskError:
         builder = ErrorBuilder(function=self.name, codec=self.codec, is_task=self.is_task, escapes_text=escapes_text)

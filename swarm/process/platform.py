@@ -12,7 +12,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -242,6 +242,22 @@ def _prctl(option: int, value: int | bytes) -> None:
     import ctypes
 
     ctypes.CDLL(None).prctl(option, value)
+
+
+@contextlib.contextmanager
+def open_write_counter() -> Iterator[Callable[[], int | None]]:
+    """Yield a function that counts the bytes that this process and its finished children have written, if it can."""
+    try:
+        descriptor = os.open("/proc/self/io", os.O_RDONLY)
+    except OSError:
+        descriptor = None
+    if descriptor is None:
+        yield lambda: None
+        return
+    try:
+        yield lambda: int(os.pread(descriptor, 64, 0).split()[3]) or None  # an emulated kernel always says 0
+    finally:
+        os.close(descriptor)
 
 
 def line_buffer_c_stdout() -> Callable[[], object]:

@@ -95,7 +95,7 @@ def test_pools_inside_libraries_are_replaced(caller):
     assert functions >= {"libraries.lambda", "libraries.scale"}, messages
 
 
-@pytest.mark.parametrize("program", ["state.py", "libraries.py"])
+@pytest.mark.parametrize("program", ["state.py", "libraries.py", "groups.py"])
 def test_the_local_swarm_gives_the_same_output(caller, program):
     assert caller.compare(program, options=["--local"]) == ("", set())
 
@@ -137,6 +137,48 @@ with multiprocessing.Pool() as pool:
     assert next(iter(caller.client.results(job))).records == ({"result": [{"size": 1.0}, {"size": 0.5}]},)
     assert "runner" not in failed.detail
     assert decode_report(caller.client.task(failed.id).report).error.frames == ('File "<string>", line 5, in __init__',)
+
+
+def list_last_tasks(caller):
+    return list(caller.client.tasks(job=next(iter(caller.client.jobs())).id))
+
+
+def test_short_calls_are_grouped_and_keep_their_own_outcomes(caller):
+    caller.compare("groups.py")
+    assert len(list_last_tasks(caller)) < 500
+
+
+def test_a_crash_or_an_exception_fails_only_its_own_call(caller):
+    source = """
+import concurrent.futures, os, signal
+def f(n):
+    return os.kill(os.getpid(), signal.SIGKILL) if n == 30 else 1 / (n - 50)
+with concurrent.futures.ProcessPoolExecutor(1) as pool:
+    futures = [pool.submit(f, n) for n in range(80)]
+    print([(n, type(future.exception()).__name__) for n, future in enumerate(futures) if future.exception()])
+    list(pool.map(f, [50, 50], chunksize=2))
+"""
+    done = caller.run(SWARM, "python", "-c", source)
+    assert done.stdout == "[(30, 'TaskError'), (50, 'ZeroDivisionError')]\n", done.stderr
+    tasks = list_last_tasks(caller)
+    assert [task.status for task in tasks if format_call(task.spec) == "f(50) and 1 more"][-1] == "failed"
+
+
+def test_a_repeated_value_is_uploaded_once_and_again_if_it_changes(caller):
+    source = """
+import concurrent.futures, functools
+data = bytearray(2_000_000)
+def read(values, index):
+    values[index] += 1
+    return values[index]
+with concurrent.futures.ProcessPoolExecutor() as pool:
+    for data[7] in (1, 5):
+        print([pool.submit(read, data, index).result() for index in (6, 7)], list(pool.map(read, [data] * 9, [7] * 9)))
+    print(list(pool.map(functools.partial(read, data), [7] * 9)))
+"""
+    caller.compare("-c", source)
+    files = [file for task in list_last_tasks(caller) for file in task.spec["files"]]
+    assert len({file["cid"] for file in files if file["size_bytes"] > 1_000_000}) == 3
 
 
 def test_an_exception_has_the_standard_cause(caller):

@@ -565,7 +565,7 @@ def start_relayed(client, *sources, initializer=None, **fields):
 def run_relayed(client, source, **fields):
     job = start_relayed(client, source, **fields)
     (finished,) = client.as_completed(job, raw=True)
-    OutputRelay(client, job).finish(finished)
+    OutputRelay(client, job).finish(finished).write(0)
     return finished
 
 
@@ -614,7 +614,7 @@ def test_a_terminal_shows_output_while_the_call_runs(lab, monkeypatch):
     relay = OutputRelay(client, job)
     until(lambda: relay.poll() or terminal.getvalue(), "live output")
     signal.touch()
-    relay.finish(*client.as_completed(job, raw=True))
+    relay.finish(*client.as_completed(job, raw=True)).write(0)
     signal.unlink()
     assert terminal.getvalue() == "first\nlast\n"
 
@@ -625,5 +625,5 @@ def test_max_per_worker_limits_the_processes(lab, capsys):
     relay = OutputRelay(client, job)
     for finished in client.as_completed(job, raw=True):
         assert finished.reason is None
-        relay.finish(finished)
+        relay.finish(finished).write(0)
     assert capsys.readouterr() == ("started\n", "")

@@ -45,7 +45,7 @@ def relay_output(channel, live, final):
     relay = OutputRelay(Root(*(Piece(channel, *piece) for piece in live)), "job")
     with redirect_stdout(Terminal()) as terminal:
         relay.poll()
-        relay.finish(fail_with(RelayedOutput(zlib.compress(msgspec.msgpack.encode(transcript)))))
+        relay.finish(fail_with(RelayedOutput(zlib.compress(msgspec.msgpack.encode(transcript))))).write(0)
         relay.poll()
     return terminal.getvalue()
 
@@ -83,5 +83,17 @@ def test_each_handler_gets_a_record_once(monkeypatch, capsys):
 
 @pytest.mark.parametrize("relayed", [None, RelayedOutput(b"invalid"), RelayedOutput(problem="the store is full")])
 def test_lost_output_is_reported(capsys, relayed):
-    OutputRelay(Root(), "job").finish(fail_with(relayed))
+    OutputRelay(Root(), "job").finish(fail_with(relayed)).write(0)
     assert "is missing or incomplete" in capsys.readouterr().err
+
+
+def test_each_call_of_a_group_has_its_own_output(capsys):
+    transcript = Transcript()
+    for text, mark in ((b"first", b"0\n"), (b"third", b"2\n"), (b"last", b"")):
+        transcript.add(Channel.STDOUT, text)
+        transcript.add(Channel.LOG, mark)
+    result = fail_with(RelayedOutput(zlib.compress(msgspec.msgpack.encode(transcript))))
+    output = OutputRelay(Root(), "job").finish(result, 4)
+    for index, expected in ((2, "third"), (1, ""), (3, "last"), (0, "first"), (0, "")):
+        output.write(index)
+        assert capsys.readouterr() == (expected, "")

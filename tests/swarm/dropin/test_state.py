@@ -28,13 +28,14 @@ class Sender:
         self.calls = []
 
     def add(self, function):
-        call = self.state.pickle_call((function, (), {}))
+        call = self.state.pickle_part((function, None)).data
         try:
             self.layers += [layer.data for layer in [self.state.take_layer()] if layer]
         except restrictions.NeedsThisMachine as reason:
             print(reason, flush=True)
         else:
-            self.calls.append((call, 1, [*self.layers], [], False))
+            rows = pickle.dumps([(0, [], pickle.dumps(((), {})))])
+            self.calls.append(([call], rows, 1, [*self.layers], [], False, 1))
 
     def run(self):
         subprocess.run([sys.executable, __file__], input=pickle.dumps(self.calls), check=True)

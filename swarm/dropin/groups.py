@@ -1,0 +1,297 @@
+"""The queue that turns calls into tasks, and results into outcomes. ``docs/reference/groups.md`` has the rules.
+
+The root has only a few tasks for each process. Other calls wait here, so that their groups follow the latest timings.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+import itertools
+import math
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import CancelledError, Future
+from typing import Final
+
+import attrs
+
+from swarm.api.results import Result
+from swarm.content.call_values import MAX_VALUE_BYTES
+from swarm.dropin.calls import Call, draft_group
+from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
+from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.routes import NOTICES, Outcomes
+from swarm.errors import SwarmError
+from swarm.model import Reason, Status, TaskId
+from swarm.pool.calls import PendingCall
+from swarm.pool.dispatcher import Dispatcher
+from swarm.pool.futures import CallFuture
+
+__all__: list[str] = []
+
+#: One task runs, a worker may hold the next, and the others cover the way to the caller and back.
+_TASKS_PER_PROCESS: Final = 4
+#: The further tasks that the root may have, if waiting would not make their groups larger.
+_MAX_EXTRA_TASKS: Final = 1000
+_MAX_CALLS: Final = 4000
+#: A process may idle for a round trip or two after each task.
+_ROUND_TRIPS_PER_GROUP: Final = 80
+_MIN_GROUP_S: Final = 0.1
+_MAX_GROUP_S: Final = 5.0
+#: A few quick calls say little about the others.
+_MAX_GROWTH: Final = 8
+
+
+@attrs.define
+class Pace:
+    """The recent duration of one function's calls, and the largest group that its results justify."""
+
+    call_s: float = 0.0
+    max_calls: int = 1
+
+    def record(self, sent: int, ran: int, took_s: float | None) -> None:
+        if took_s:
+            self.call_s = (took_s / ran + (self.call_s or took_s / ran)) / 2
+        self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, max(self.max_calls, _MAX_GROWTH * ran))
+
+    def choose_size(self, waiting: float, processes: int, round_trip_s: float) -> int:
+        """Return the size of the next group. The last ones shrink, so that all processes finish together."""
+        if not self.call_s:
+            return 1
+        group_s = min(_MAX_GROUP_S, max(_MIN_GROUP_S, _ROUND_TRIPS_PER_GROUP * round_trip_s))
+        share = max(waiting / (2 * processes), min(_MAX_GROWTH, 2 * round_trip_s / self.call_s))
+        return max(1, round(min(self.max_calls, group_s / self.call_s, share)))
+
+
+@attrs.define(eq=False)
+class Group:
+    """Calls that run one after another in one task."""
+
+    calls: list[Call]
+    limit_s: float | None
+    tasks: list[PendingCall] = attrs.field(factory=list)
+    stored: set[TaskId] = attrs.field(factory=set)
+
+    def start(self) -> None:
+        for call in self.calls:
+            call.receiver.start()
+
+
+class _TaskFuture(CallFuture[Result]):
+    def __init__(self, group: Group) -> None:
+        super().__init__()
+        self._group: Final = group
+
+    def set_running_or_notify_cancel(self) -> bool:
+        if not self.cancelled():
+            self._group.start()
+        return super().set_running_or_notify_cancel()
+
+
+class Scheduler:
+    """The owner of a job's unfinished calls. Receivers run the program's callbacks, so they finish outside the lock.
+
+    Attributes:
+        held_bytes: The memory that the calls' pickles take.
+    """
+
+    def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher) -> None:
+        self.held_bytes = 0
+        self._place: Final = place
+        self._dispatcher: Final = dispatcher
+        self._lock: Final = threading.RLock()
+        self._numbers: Final = itertools.count()
+        self._waiting: Final[collections.deque[Call]] = collections.deque()
+        self._groups: Final[dict[Group, None]] = {}
+        self._paces: Final[dict[str, Pace]] = collections.defaultdict(Pace)
+        self._is_closed = False
+        self._is_terminated = False
+
+    def add(self, calls: Sequence[Call]) -> None:
+        with self._lock:
+            self._dispatcher.check_open()
+            self._waiting.extend(calls)
+            self.held_bytes += sum(call.size_bytes for call in calls)
+        self._advance()
+
+    def suggest_chunksize(self, function: str) -> int:
+        """Return the size of chunks of which two for each process are enough to fill the groups."""
+        size = self._paces[function].choose_size(math.inf, 1, self._place.round_trip_s)
+        return 1 if size == 1 else size * (_TASKS_PER_PROCESS + 2) // 2
+
+    def cancel_unwanted(self) -> None:
+        """Cancel the tasks that nobody waits for, unless they count as running."""
+        with self._lock:
+            unwanted = [group for group in self._groups if not any(call.is_wanted for call in group.calls)]
+            tasks = [group.tasks[0] for group in reversed(unwanted)]
+        for task in tasks:
+            task.future.cancel()
+
+    def close(self, *, cancel: bool = False) -> None:
+        """Close the job after the last call. With ``cancel``, cancel those that do not count as running."""
+        if cancel:
+            with self._lock:
+                calls = [*(call for group in self._groups for call in group.calls), *self._waiting]
+            for call in reversed(calls):
+                call.receiver.withdraw()
+        self.close_soon()
+        self.cancel_unwanted()
+        self._advance()
+
+    def close_soon(self) -> None:
+        """Leave the closing to ``poll``. The garbage collector calls this, and may do so while any lock is held."""
+        self._is_closed = True
+
+    def terminate(self) -> None:
+        """Stop the unfinished calls. If there are none, the job ends as a success."""
+        with self._lock:
+            self._is_terminated = True
+            is_unfinished = bool(self._groups or self._waiting)
+        if is_unfinished:
+            self._dispatcher.abort()
+        self.close()
+
+    def wait(self) -> None:
+        self._dispatcher.wait()
+
+    def poll(self) -> None:
+        self.cancel_unwanted()
+        if self._waiting:  # workers may have joined
+            self._place.recount(self._dispatcher.connected.result().run)
+        self._advance()
+
+    def _advance(self) -> None:
+        """Send as many groups as the root should have."""
+        endings: list[Callable[[], None]] = []
+        with self._lock:
+            while self._waiting:
+                if self._is_terminated or not self._waiting[0].is_wanted:
+                    endings.append(functools.partial(self._abandon, [self._waiting.popleft()], CancelledError()))
+                elif self._has_room():
+                    group = self._take_group()
+                    try:
+                        self._send(group)
+                    except (RuntimeError, SwarmError) as exc:  # the dispatcher has stopped, or the task is too large
+                        del self._groups[group]
+                        endings.append(functools.partial(self._abandon, group.calls, exc))
+                else:
+                    break
+            if self._is_closed and not self._groups:
+                self._dispatcher.close()
+        for end in endings:
+            end()
+
+    def _has_room(self) -> bool:
+        if self._place.size == 1 and self._groups and len(next(reversed(self._groups)).calls) > 1:
+            return False  # one process runs calls in order, and that group may return some
+        limit = _TASKS_PER_PROCESS * self._place.size
+        first = self._waiting[0]
+        if first.is_fixed or first.is_alone or (len(self._waiting) > 1 and not _can_join(first, self._waiting[1])):
+            limit += _MAX_EXTRA_TASKS
+        return len(self._groups) < limit
+
+    def _take_group(self) -> Group:
+        first = self._waiting[0]
+        pace = self._paces[first.context.route.name]
+        size = len(self._waiting)
+        room_bytes = MAX_VALUE_BYTES // 2
+        if not first.is_fixed:
+            size = pace.choose_size(size, self._place.size, self._place.round_trip_s)
+            room_bytes = MAX_INLINE_PART_BYTES * 3 // 4
+        calls: list[Call] = []
+        uploads: set[Part] = set()
+        for call in itertools.islice(self._waiting, size):
+            room_bytes -= call.size_bytes
+            if call.parts:
+                uploads.update(part for part in call.parts if not part.inline_bytes)
+            if calls and (room_bytes < 0 or len(uploads) > MAX_PARTS or not _can_join(first, call)):
+                break
+            calls.append(call)
+        for _ in calls:
+            self._waiting.popleft()
+        group = Group(calls, None if first.is_fixed else max(_MIN_GROUP_S, 1.5 * len(calls) * pace.call_s))
+        if len(calls) > 1:
+            group.start()
+        self._groups[group] = None
+        return group
+
+    def _send(self, group: Group) -> None:
+        draft = draft_group(group.calls[0].context, group.calls, group.limit_s)
+        task = PendingCall(next(self._numbers), draft.definition, draft.route, draft, _TaskFuture(group))
+        task.on_stored = functools.partial(self._record_task, group)
+        task.future.add_done_callback(functools.partial(self._finish_task, group))
+        group.tasks.append(task)
+        self._dispatcher.add(task, wait_s=0)
+
+    def _record_task(self, group: Group, task: TaskId) -> None:
+        """Note that a group's calls have become a task. Its result may arrive before the root's receipt."""
+        with self._lock:
+            if group in self._groups and task not in group.stored:
+                group.stored.add(task)
+
+    def _finish_task(self, group: Group, future: Future[Result]) -> None:
+        calls = group.calls
+        try:
+            result = future.result()
+            self._record_task(group, result.task)
+            outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
+            finished = self._review(group, outcomes)
+        except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
+            self._retire(group, [])
+            self._abandon(calls, exc)
+            return
+        self._retire(group, [call for index, call in enumerate(calls) if index not in finished])
+        self._release(finished.values())
+        for index, call in finished.items():
+            self.deliver(call, outcomes, index)
+
+    def deliver(self, call: Call, outcomes: Outcomes, index: int) -> None:
+        """Finish a call with the output and the outcome at an index of the task that counts."""
+        is_success, value = outcomes.read(index)
+        call.receiver.finish(call.index, is_success, value)
+
+    def _review(self, group: Group, outcomes: Outcomes) -> dict[int, Call]:
+        """Return the calls that a task has finished, by index. The others need another task."""
+        calls = group.calls
+        result = outcomes.result
+        route = group.tasks[0].route
+        if outcomes.count:
+            finished = dict(enumerate(calls[: outcomes.count]))
+            self._paces[route.name].record(len(calls), len(finished), outcomes.took_s)
+            for index in outcomes.list_doubtful(has_new_packages=route.refresh() is not route):
+                if index and index in finished:
+                    finished.pop(index).is_alone = True
+            return finished
+        is_final = result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED
+        if is_final or len(calls) == 1 or self._place.job_options.reward_wei:
+            return dict(enumerate(calls))
+        NOTICES.add(f"A group of calls of {route.name}() failed as a whole, so each of them runs again by itself.")
+        for call in calls:
+            call.is_alone = True
+        return {}
+
+    def _retire(self, group: Group, unfinished: Sequence[Call]) -> None:
+        with self._lock:
+            del self._groups[group]
+            self._waiting.extendleft(reversed(unfinished))
+            group.tasks = []  # a cycle would keep the result in memory
+        self._advance()
+
+    def _abandon(self, calls: Sequence[Call], error: Exception) -> None:
+        self._release(calls)
+        for call in calls:
+            if isinstance(error, CancelledError):
+                call.receiver.cancel(call.index)
+            else:
+                call.receiver.finish(call.index, False, error)
+
+    def _release(self, calls: Iterable[Call]) -> None:
+        with self._lock:
+            self.held_bytes -= sum(call.size_bytes for call in calls)
+
+
+def _can_join(first: Call, other: Call) -> bool:
+    if first.is_alone or other.is_alone or first.context is not other.context or not other.is_wanted:
+        return False
+    return first.chunk == other.chunk or not (first.is_fixed or other.is_fixed)
