@@ -377,8 +377,9 @@ def _list_acting_services(
         server.ledger, server.alerts, server.schedules_changed, paid=is_paid, review=server.review_job
     )
     services = [
-        server.cleanup.run(location, retention_s=settings.retention),
         run_after_first_page(server.ledger, lambda event: server.fields.run(event)),  # noqa: PLW0108 -- it is lazy
+        server.cleanup.run(location, settings),
+        server.space.run(),
         scheduler.run(),
         Deliverer(server, directory.path / "exports.tmp").run(),
         follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),

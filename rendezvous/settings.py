@@ -242,6 +242,18 @@ class RootSettings:
         parse=duration_s,
         unit="seconds",
     )
+    drop_in_timeout: float = setting(
+        "time after which a drop-in's job is closed if its program has gone; 0 leaves it open",
+        default=86_400.0,
+        parse=duration_s,
+        unit="seconds",
+    )
+    drop_in_retention: float = setting(
+        "time after which a drop-in's finished job is deleted; 0 leaves that to --retention",
+        default=7 * 86_400.0,
+        parse=duration_s,
+        unit="seconds",
+    )
     store: str | None = setting(
         "S3 location that stores results instead of the data directory, such as s3://bucket/prefix",
         default=None,

@@ -42,6 +42,7 @@ from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.space import SpaceGuard
 from swarm.eth.gas import GasPrice
 from swarm.jobs.report import JobReport
 from swarm.model import Address, JobId, Refusal, Wei
@@ -131,6 +132,7 @@ class ApiServer:
         inputs: stores the inputs of jobs.
         tunnels: the WebSockets that carry libp2p connections.
         live_output: holds the output of running calls.
+        space: keeps one job from filling the store.
     """
 
     ledger: Ledger
@@ -196,6 +198,7 @@ class ApiServer:
         lambda self: InputStore(self.ledger, self.store, self.publisher.charter.seed), takes_self=True
     )
     live_output: LiveBuffers = attrs.Factory(lambda self: LiveBuffers(self.clock), takes_self=True)
+    space: SpaceGuard = attrs.Factory(lambda self: SpaceGuard(self.ledger, self.store), takes_self=True)
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

@@ -140,6 +140,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, roles=_OWNER),
     Route("GET", "/v1/jobs", tasks.jobs, roles=_OWNER, item=JobView, queries=_PAGED),
     Route("POST", "/v1/jobs", open_jobs.open_job, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,), body_optional=True),
+    Route("POST", "/v1/jobs/{id}/heartbeat", open_jobs.heartbeat, roles=_OWNER),
     Route("POST", "/v1/jobs/{id}/close", open_jobs.close_job, roles=_OWNER),
     Route(
         "GET",
@@ -255,6 +256,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/peer", tunnel.peer_tunnel, roles=_WORKER, status=101),
     Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),
+    Route("POST", "/v1/tasks/{id}/space", uploads.reserve_space, roles=_WORKER),
+    Route("GET", "/v1/deletions", deletion.deleted_jobs, roles=_WORKER, queries=(open_jobs.CURSOR,)),
     Route("POST", "/v1/statements", statements.submit_statement, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("POST", "/v1/tasks/{id}/claim", leases.claim, roles=_WORKER, body_optional=True),
     Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),

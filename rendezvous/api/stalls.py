@@ -25,6 +25,7 @@ WORKER_STALLED: Final = RefusalCode.WORKER_STALLED.value
 MAX_LISTED_WORKERS: Final = 3
 _OUTAGES: Final = frozenset({LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE})
 _LASTING_REFUSALS: Final = frozenset({RefusalCode.DECLINED, RefusalCode.KIND_UNSUPPORTED, RefusalCode.REQUIRES_UNMET})
+_SPACE_HINT: Final = "the job is paused until there is room: delete jobs with swarm rm, or give the root more space"
 _NO_RENDERER: Final = Stall(
     code="no_renderer",
     message="this job needs a browser, but no live worker renders pages",
@@ -51,6 +52,8 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
     if job.done:
         return ()
     stalls = (*find_stalls(server), *((_NO_RENDERER,) if await _lacks_renderer(server, job) else ()))
+    if pause := (await server.ledger.read(LedgerReader.list_space_pauses, brief=True)).get(job.id):
+        return (*stalls, Stall(code=STORE_FULL, message=to_line(pause.why), hint=_SPACE_HINT))
     if job.trusted_only and job.counts.get(Status.PENDING) and await lacks_trusted_worker(server, job.id):
         return (*stalls, describe_trust_stall("this job"))
     if _may_be_held(server, job) and (hold := await server.ledger.read(partial(read_funding_stall, server, job=job))):

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from rendezvous.api.http.request import Call, Empty
+from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.bundle import read_bundle
-from swarm.model import Refusal
+from swarm.model import Refusal, RefusalCode
+from swarm.wire.jobs import ResultSize
 
 
 async def upload_part(server: ApiServer, call: Call) -> Empty | Refusal:
@@ -25,3 +26,13 @@ async def upload_bundle(server: ApiServer, call: Call) -> Empty:
     """
     await server.store.put_frames(read_bundle(call.raw))
     return Empty()
+
+
+async def reserve_space(server: ApiServer, call: Posted[ResultSize]) -> Empty | Refusal:
+    """Reserve space for a task's result before uploading it.
+
+    After `store_full`, the task's job is paused. Release the task, and keep the result in case it is granted again.
+    """
+    if (worker := call.identity.worker) is None:
+        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
+    return await server.space.reserve(call.path("id"), worker.address, call.body.size_bytes) or Empty()

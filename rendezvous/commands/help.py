@@ -24,7 +24,18 @@ COMMAND_ALIASES: Final = {"acts": "history"}
 
 #: Options are identified by their ``RootSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
-    "Identity and storage": ("data", "name", "ledger", "archive_after", "retention", "store", "ipfs", "max_disk"),
+    "Identity and storage": (
+        "data",
+        "name",
+        "ledger",
+        "archive_after",
+        "retention",
+        "drop_in_timeout",
+        "drop_in_retention",
+        "store",
+        "ipfs",
+        "max_disk",
+    ),
     "Crawling": (
         "contact",
         "signature_agent",

@@ -331,7 +331,7 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
         return row.status
 
     if op.job is not None:
-        close_job(tx, CloseJob(job=op.job, owner=op.owner))
+        close_job(tx, CloseJob(job=op.job, owner=op.owner), interrupted_at=tx.now)
     return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 
 

@@ -18,12 +18,11 @@ import attrs
 import structlog
 from msgspec.structs import replace
 
-from rendezvous.ledger import accounts, admin, code_senders, progress, recovery, rollback, sweep, timeline, trust
+from rendezvous.ledger import accounts, admin, code_senders, progress, recovery, rollback, space, sweep, timeline, trust
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import deletion, deliveries, inputs, schedules
-from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
+from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.robots import SaveRobots, save_robots
@@ -110,6 +109,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.SetHostPace: _set_rate_limit,
     ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),
     ops.HoldHost: lambda tx, op: tx.hosts.hold(op.host, for_s=op.for_s, why=op.why),
+    space.PauseForSpace: space.pause_for_space,
     admin_ops.Pause: admin.pause,
     admin_ops.Resume: admin.resume,
     admin_ops.ApproveVersion: admin.approve,
@@ -119,7 +119,9 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
-    CloseJob: close_job,
+    open_jobs.CloseJob: open_jobs.close_job,
+    open_jobs.RecordHeartbeat: open_jobs.record_heartbeat,
+    open_jobs.CloseAbandonedJobs: open_jobs.close_abandoned_jobs,
     inputs.AddInputBlocks: inputs.add_input_blocks,
     ops.ChangeRules: lazy_function("rendezvous.ledger.crawler.operations:change_rules"),
     schedules.AddSchedule: schedules.add,

@@ -24,6 +24,7 @@ from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.robots import RobotsReader
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.space import SpaceReader
 from rendezvous.ledger.state.storage_limits import StorageReader
 from rendezvous.ledger.state.transaction import load_money
 from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
@@ -50,6 +51,7 @@ class LedgerReader(
     ResultReader,
     RobotsReader,
     SiteReader,
+    SpaceReader,
     StorageReader,
 ):
     """All queries on a ledger.

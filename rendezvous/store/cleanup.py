@@ -19,12 +19,15 @@ from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime
 from rendezvous.ledger.db.engine import checkpoint
 from rendezvous.ledger.jobs.deletion import DeletedJob, FinishDeletion, PurgeJob
+from rendezvous.ledger.jobs.open_jobs import POOL_TIMEOUT_S, CloseAbandonedJobs
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.settings import RootSettings
 from rendezvous.store import RootStore
 from rendezvous.store.collect import collect_from
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal
+from swarm.wire.jobs import MAX_SILENCE_S
 
 __all__: list[str] = []
 
@@ -67,19 +70,14 @@ class Cleanup:
             self._wakeup.set()
         return refusal
 
-    async def run(self, location: str, *, retention_s: float) -> None:
-        """Apply the retention period and free disk space until cancelled.
-
-        Args:
-            location: The ledger's URL or path.
-            retention_s: How long to keep a finished job, or 0 for no limit.
-        """
+    async def run(self, location: str, settings: RootSettings) -> None:
+        """Expire jobs and free disk space until cancelled. ``location`` is the ledger's URL or path."""
         while True:
             self._wakeup.clear()
             delay_s = POLL_S
             try:
                 if self._ledger.cluster.holds(LeaderRole.REAPER):
-                    await self._apply_retention(retention_s)
+                    await self._expire_jobs(settings)
                     if jobs := await self._purge_rows():
                         await self._collect_content(jobs, location)
             except SwarmError as exc:
@@ -93,17 +91,29 @@ class Cleanup:
                 async with asyncio.timeout(delay_s):
                     await self._wakeup.wait()
 
-    async def _apply_retention(self, retention_s: float) -> None:
-        if not retention_s or time.monotonic() < self._retention_due_at:
+    async def _expire_jobs(self, settings: RootSettings) -> None:
+        if time.monotonic() < self._retention_due_at:
             return
-        before = await self._ledger.call(ReadConfirmedTime()) - retention_s
+        now = await self._ledger.call(ReadConfirmedTime())
+        await self._ledger.call(CloseAbandonedJobs(is_drop_in=False, before=now - POOL_TIMEOUT_S))
+        if settings.drop_in_timeout:
+            before = now - max(settings.drop_in_timeout, MAX_SILENCE_S)
+            await self._ledger.call(CloseAbandonedJobs(is_drop_in=True, before=before))
+        if settings.drop_in_retention:
+            await self._delete_idle(now - settings.drop_in_retention, drop_ins_only=True)
+        if settings.retention:
+            await self._delete_idle(now - settings.retention, drop_ins_only=False)
+        periods_s = (settings.retention, settings.drop_in_retention, settings.drop_in_timeout, RETENTION_INTERVAL_S)
+        self._retention_due_at = time.monotonic() + min(filter(None, periods_s))
+
+    async def _delete_idle(self, before: float, *, drop_ins_only: bool) -> None:
+        list_jobs = partial(LedgerReader.list_idle_jobs, before=before, drop_ins_only=drop_ins_only)
         after = 0
-        while jobs := await self._ledger.read(partial(LedgerReader.list_idle_jobs, before=before, after=after)):
+        while jobs := await self._ledger.read(partial(list_jobs, after=after)):
             for job in jobs.values():
                 if refusal := await self.delete(job, None, who="the root", why="retention", before=before):
                     log.info("job_retained", job=job, reason=refusal.message)
             after = max(jobs)
-        self._retention_due_at = time.monotonic() + min(retention_s, RETENTION_INTERVAL_S)
 
     async def _purge_rows(self) -> list[DeletedJob]:
         """Remove the ledger rows of deleted jobs, and return those jobs."""

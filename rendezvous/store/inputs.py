@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock, StoredBlock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
+from rendezvous.store.space import has_room
 from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
 from swarm.content.frames import CompressedBlock, wrap
 from swarm.errors import MalformedInput
@@ -79,6 +80,8 @@ class InputStore:
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
+        if refusal := await self.check_space(job, sum(len(data) for _, data in blocks)):
+            return refusal
         sealed, children = await asyncio.to_thread(self._seal_all, owner, blocks)
         stored = {cid: InputBlock(sealed[cid].cid, len(data)) for cid, data in blocks}
         refusal = await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored, children=children))
@@ -107,14 +110,13 @@ class InputStore:
             return None
         return limit.check((leaves - 1) * LEAF_BYTES)  # the last leaf may be almost empty
 
-    async def check_space(self, leaves: int) -> Refusal | None:
+    async def check_space(self, job: JobId, size_bytes: int) -> Refusal | None:
         """Reject an upload that would fill the store, and so stall every job until its own is deleted."""
 
-        async def has_room() -> bool:
-            capacity = await self._store.capacity()
-            return capacity is None or leaves * LEAF_BYTES <= capacity.free_bytes
+        async def fits() -> bool:
+            return await has_room(self._ledger, await self._store.capacity(), job, size_bytes)
 
-        if await has_room() or (await self._store.free_space() and await has_room()):
+        if not size_bytes or await fits() or (await self._store.free_space() and await fits()):
             return None
         return Refusal(
             RefusalCode.STORE_FULL,

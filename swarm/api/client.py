@@ -54,6 +54,7 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchResponse
+from swarm.wire.jobs import DeletedJobs, ResultSize
 from swarm.wire.payments import EarningsView
 
 __all__ = ["ApiClient", "open_api_client"]
@@ -63,6 +64,7 @@ log = structlog.get_logger()
 #: The root may have to fetch robots.txt first.
 ROBOTS_TIMEOUT_S: Final = 30.0
 BUNDLE_TIMEOUT_S: Final = 30.0
+SPACE_RETRY_S: Final = 1.0
 #: Many workers may share a slow root.
 INPUT_BLOCK_TIMEOUT_S: Final = 120.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
@@ -222,6 +224,24 @@ class ApiClient(ApiMember):
         finally:
             self._uploading_bytes -= len(bundle)
         return True
+
+    async def reserve_space(self, task: str, size_bytes: int) -> bool:
+        """Return False if the root has no room for a result. Other errors are left to the upload."""
+        while True:
+            try:
+                await self._post(f"/v1/tasks/{task}/space", encode(ResultSize(size_bytes)))
+            except ApiError as exc:
+                if exc.code != RefusalCode.RATE_LIMITED:
+                    return exc.code != RefusalCode.STORE_FULL
+                await trio.sleep(SPACE_RETRY_S)
+                continue
+            except ApiUnreachable:
+                pass
+            return True
+
+    async def list_deleted_jobs(self, cursor: int) -> DeletedJobs:
+        """Get the jobs that were deleted since a cursor. May raise ``ApiError`` or ``ApiUnreachable``."""
+        return self._decode(await self._call("GET", "/v1/deletions", params={"cursor": str(cursor)}), DeletedJobs)
 
     async def _call(self, method: str, path: str, **options: Any) -> bytes:
         return await call(self._http, method, self.url + path, api_key=self.api_key, **options)

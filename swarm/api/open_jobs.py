@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import uuid
 from base64 import b64encode
@@ -18,11 +19,11 @@ from swarm.api.results import Result
 from swarm.content.cid import parse_cid, verify_block
 from swarm.content.manifest import ContentRef
 from swarm.content.transcripts import LiveOutput
-from swarm.errors import ApiError, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import TERMINAL, Cid, JobId, Settle, Status, TaskId
 from swarm.wire import JobView, NewTask, ResultView, TaskView, encode
 from swarm.wire.fetching import MAX_EXCHANGE_BODY_BYTES
-from swarm.wire.jobs import Completions
+from swarm.wire.jobs import Completions, Heartbeat
 from swarm.wire.tasks import EXCHANGE_KIND, AcceptedBy, NewJob
 
 if TYPE_CHECKING:
@@ -96,6 +97,11 @@ class OpenJobCalls:
     def close_job(self, job: JobId) -> JobView:
         """Close an open job. It is done as soon as its remaining tasks have finished."""
         return self._connection.call("POST", f"/v1/jobs/{job}/close", JobView)
+
+    def _send_heartbeat(self, job: JobId, *, is_drop_in: bool) -> None:
+        """Postpone a job's expiry. Errors are ignored, because an older root does not know the request."""
+        with contextlib.suppress(ApiError, ApiUnreachable):
+            self._connection.send("POST", f"/v1/jobs/{job}/heartbeat", body=encode(Heartbeat(is_drop_in)))
 
     def upload_input(self, job: JobId, source: Path | bytes) -> ContentRef:
         """Upload a file, a directory or a value of up to 8 GB for a job's tasks. It is kept until the job is deleted.

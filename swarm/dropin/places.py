@@ -60,6 +60,7 @@ class OtherMachines(SharedSwarm):
     is_fork = False
     size = 0
     round_trip_s = math.inf
+    is_drop_in = True
 
     def __init__(self, processes: Processes, options: Options) -> None:
         super().__init__(processes, options.client, os.environ)
@@ -183,6 +184,7 @@ class ThisMachine(LocalSwarm):
 
     may_pickle = True
     round_trip_s = 0.0
+    is_drop_in = True
 
     def __init__(self, processes: Processes, options: Options) -> None:
         if options.job.reward_wei:

@@ -25,6 +25,7 @@ from swarm.functions.source import list_guarded_globals
 from swarm.jobs.job_options import JobOptions
 from swarm.jobs.runner import Run, open_run
 from swarm.model import Cid
+from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
 from swarm.pool.notices import warn_of_secrets
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
@@ -36,6 +37,7 @@ from swarm.pool.watcher import Watcher, warn_of_gas
 from swarm.process.idle import Idle, keep_idle, take_idle
 from swarm.process.platform import count_cores
 from swarm.wire import MAX_SLOTS, Submission
+from swarm.wire.jobs import HEARTBEAT_INTERVAL_S
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -92,6 +94,7 @@ class SharedSwarm:
     route_class: type[Route] = InstalledRoute
     first_response_s: float | None = FIRST_RESPONSE_S
     ends_with_program = False
+    is_drop_in = False
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
@@ -264,6 +267,15 @@ def open_session(
         warn_of_gas(client, options)
     submission = options.apply_to(Submission(tasks=(), name=default_name))
     run = resources.enter_context(open_run(client, lambda: submission, max_running=swarm.max_running))
+    threads = resources.enter_context(ThreadGroup())
+
+    def send_heartbeats() -> None:
+        while True:
+            threads.stopped.sleep(HEARTBEAT_INTERVAL_S)
+            client._send_heartbeat(run.job, is_drop_in=swarm.is_drop_in)
+
+    client._send_heartbeat(run.job, is_drop_in=swarm.is_drop_in)
+    threads.start(send_heartbeats, "pool_heartbeat")
     router = Router(client, run.job, options, included) if swarm.route_class.is_offered else None
     return Session(run, TaskBuilder(client, run.job, options), Watcher(client, run.job, options.labels), router)
 

@@ -155,6 +155,10 @@ class FileStore(PackStore):
                 reached |= walk.seen
         return reached
 
+    def measure(self, roots: Iterable[Cid]) -> int:
+        """Return the compressed size of the stored blocks of these files."""
+        return sum(span.length for span in self._index.locate(self.reach(roots)).values())
+
     def _walk(self, walk: MissingWalk, *, stamp: bool) -> None:
         sizes: dict[Cid, int | None] = {}
         while (next_cid := walk.wanted) is not None:
@@ -222,10 +226,11 @@ class BlockStore(FileStore):
     def capacity(self) -> Capacity:
         """Return the capacity, taking both the size limit and the free disk space into account."""
         disk = shutil.disk_usage(self._directory)
+        usable_bytes = int(min(max(0, measure_usable_space(self._directory)), sys.maxsize))
         if self._max_bytes is None:
-            return Capacity(size_bytes=disk.total, free_bytes=disk.free)
+            return Capacity(size_bytes=disk.total, free_bytes=usable_bytes)
         left_bytes = max(0, self._max_bytes - self.stored_bytes() - self.other_bytes())
-        return Capacity(size_bytes=self._max_bytes, free_bytes=min(left_bytes, disk.free))
+        return Capacity(size_bytes=self._max_bytes, free_bytes=min(left_bytes, usable_bytes))
 
     def measure_total_room(self) -> int:
         """Return the number of bytes that would fit if the store and the other files were deleted."""

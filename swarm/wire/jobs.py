@@ -6,10 +6,14 @@ from typing import Final
 
 from swarm.formatting.counts import number_of
 from swarm.model import Settle
-from swarm.wire.base import CidText, Count, Response
+from swarm.wire.base import CidText, Count, Request, Response
 from swarm.wire.payments import JobCost
 from swarm.wire.tasks import AcceptedBy, CrawlRules, ResultView
 from swarm.wire.workers import Stall
+
+HEARTBEAT_INTERVAL_S: Final = 15.0
+#: An open job counts as abandoned after this long without a heartbeat.
+MAX_SILENCE_S: Final = 4 * HEARTBEAT_INTERVAL_S
 
 
 class CrawlView(Response, frozen=True):
@@ -144,6 +148,30 @@ class JobView(Response, frozen=True):
     opted_out: int = 0
     #: The workers that fail calls of the job's functions which other workers complete. Omitted from lists.
     faults: tuple[Stall, ...] = ()
+    #: True if it was cancelled or timed out while it was open, so its program may not have submitted every task.
+    is_interrupted: bool = False
+    #: The time of its program's last heartbeat, if they stopped while the job was open.
+    abandoned_at: float | None = None
+
+
+class Heartbeat(Request, frozen=True):
+    """A sign that a program still uses its job."""
+
+    #: The job expires as the root's ``--drop-in-timeout`` and ``--drop-in-retention`` say. The first heartbeat decides.
+    is_drop_in: bool = False
+
+
+class ResultSize(Request, frozen=True):
+    """The compressed size of a result."""
+
+    size_bytes: Count
+
+
+class DeletedJobs(Response, frozen=True):
+    """A page of deleted jobs, and the cursor for the next request."""
+
+    jobs: tuple[str, ...]
+    cursor: Count
 
 
 class Completions(Response, frozen=True):

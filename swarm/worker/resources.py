@@ -18,6 +18,7 @@ from swarm.protocol.poll import CancelPush, Grant, GrantPush, PausePush, WakeUpP
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import Announcement, Settings
+from swarm.wire.jobs import DeletedJobs
 from swarm.wire.payments import EarningsView
 from swarm.worker.code.relay import OutputApi
 from swarm.worker.cookies import GetSession, SaveCookies
@@ -75,6 +76,8 @@ class Resources:
         foreign_url: returns a root URL at which another swarm now responds.
         fetch_earnings: asks the root for the worker's rewards.
         is_paused: returns whether the owner has paused the worker.
+        reserve_space: asks the root whether it has room for a result.
+        list_deleted_jobs: asks the root for the jobs that were deleted since a cursor.
     """
 
     identity: Identity
@@ -99,3 +102,5 @@ class Resources:
     foreign_url: Callable[[], str | None] = lambda: None
     fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None
     is_paused: Callable[[], bool] | None = None
+    reserve_space: Callable[[str, int], Awaitable[bool]] | None = None
+    list_deleted_jobs: Callable[[int], Awaitable[DeletedJobs]] | None = None

@@ -38,6 +38,7 @@ from swarm.protocol.poll import Grant, Stats
 from swarm.protocol.signing import JoinLink
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
+from swarm.worker.copies import JobCopies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import apply_owner_limits
 from swarm.worker.execute import execute
@@ -177,6 +178,8 @@ async def run(
             send_statement=api.send_statement,
             foreign_url=lambda: api.foreign_url,
             fetch_earnings=api.fetch_earnings,
+            reserve_space=api.reserve_space,
+            list_deleted_jobs=api.list_deleted_jobs,
             get_session=api.get_login_session,
             browser=browser,
             is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
@@ -270,6 +273,10 @@ async def work(
         )
         payee.attach(dispatch, earnings, stack)
 
+        input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
+        copies = JobCopies(identity.directory, means.blocks, storage, input_cache, journal)
+        if means.list_deleted_jobs is not None:
+            nursery.start_soon(copies.run, means.list_deleted_jobs)
         uploads = dispatch.uploads = Uploads(
             journal,
             storage,
@@ -283,6 +290,8 @@ async def work(
             provide=p2p.provide,
             term=era,
             awaits_pay=payee.awaits_pay,
+            reserve_space=means.reserve_space,
+            track=copies.add,
         )
         journal.bind_to_swarm(api.key_id)
         if not settings.keep_results:
@@ -327,7 +336,6 @@ async def work(
         nursery.start_soon(duty.run)
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
-        input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
         if settings.runs_sent_code:
             cast("CodeExecutor", means.executors[CODE_KIND]).start(input_cache, machine.withdraw_label, api)
         if traffic is None:  # a limited connection is not spent on other workers
@@ -349,7 +357,7 @@ async def work(
                 get_session=means.get_session,
                 gate_for=limiter.gate,
                 browser=means.browser,
-                inputs=Inputs(api, input_cache, lambda: p2p.peer, traffic, counters.add_downloaded),
+                inputs=Inputs(api, input_cache, lambda: p2p.peer, traffic, counters.add_downloaded, track=copies.add),
                 can_fetch=lambda kind: get_family(means.executors.get(kind)).can_fetch,
             ),
             versions={"swarm": swarm.__version__},

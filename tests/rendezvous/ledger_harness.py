@@ -48,7 +48,11 @@ START = 1_000_000.0
 CID = "bafkrei" + "a" * 52
 OTHER_CID = "bafkrei" + "b" * 52
 #: For tests that turn a new ledger into an old one.
-UNDO_AFTER_0050 = ("DROP TABLE code_senders", "DROP TABLE job_bundles")
+UNDO_AFTER_0050 = (
+    "DROP TABLE code_senders",
+    "DROP TABLE job_bundles",
+    *(f"ALTER TABLE jobs DROP COLUMN {name}" for name in ("is_drop_in", "seen_at", "interrupted_at", "awaited_bytes")),
+)
 UNDO_AFTER_0049 = ("DROP TABLE storage_limits", "ALTER TABLE input_blocks DROP COLUMN size_bytes", *UNDO_AFTER_0050)
 UNDO_AFTER_0047 = (
     "ALTER TABLE task_bodies DROP COLUMN report",

@@ -6,6 +6,7 @@ from rendezvous.api.http.request import Call
 from rendezvous.api.resources import ApiServer
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import DeletionView
+from swarm.wire.jobs import DeletedJobs
 
 
 async def delete_job(server: ApiServer, call: Call) -> DeletionView | Refusal:
@@ -29,3 +30,8 @@ async def deletion(server: ApiServer, call: Call) -> DeletionView:
     if postponed is not None and owner is not None:  # an error can name another requester's result
         postponed = "the root will retry later"
     return DeletionView(job=job, is_pending=is_pending, postponed=postponed)
+
+
+async def deleted_jobs(server: ApiServer, call: Call) -> DeletedJobs:
+    """List the deleted jobs, oldest first, so that a worker can drop its copies of their data."""
+    return await server.ledger.read(lambda reader: reader.list_deletions(call.queries["cursor"] or 0))

@@ -6,7 +6,7 @@ from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import job_not_found
 from swarm.content.car import read_car
-from swarm.content.cid import parse_cid
+from swarm.content.cid import LEAF_BYTES, parse_cid
 from swarm.model import Refusal
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
 
@@ -38,7 +38,8 @@ async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBl
     if isinstance(missing, Refusal):
         return missing
     leaves = call.body.missing_count + len(missing)
-    refusal = await server.inputs.check_limit(owner, leaves) or await server.inputs.check_space(leaves)
+    refusal = await server.inputs.check_limit(owner, leaves)
+    refusal = refusal or await server.inputs.check_space(call.path("id"), leaves * LEAF_BYTES)
     return refusal or MissingBlocks(tuple(missing))
 
 

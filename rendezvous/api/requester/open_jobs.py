@@ -10,23 +10,24 @@ from typing import Final
 from msgspec.structs import replace
 from uuid_utils import uuid7
 
-from rendezvous.api.http.request import Call, Posted, Query
+from rendezvous.api.http.request import Call, Empty, Posted, Query
 from rendezvous.api.requester.content import read_small_results
 from rendezvous.api.requester.submit import idempotency_key
 from rendezvous.api.requester.tasks import LIMIT, find_job
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import find_job_stalls
 from rendezvous.errors import job_not_found
-from rendezvous.ledger.jobs.open_jobs import CloseJob
+from rendezvous.ledger.jobs.open_jobs import CloseJob, RecordHeartbeat
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle
 from swarm.wire import MAX_INT, JobView
-from swarm.wire.jobs import Completions
+from swarm.wire.jobs import Completions, Heartbeat
 from swarm.wire.tasks import PREFER_BLOCKS, NewJob
 
+CURSOR: Final = Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT)
 QUERIES: Final = (
-    Query(name="cursor", help="The `cursor` value of the previous response.", at_most=MAX_INT),
+    CURSOR,
     # Clients and reverse proxies time out after 30 s or more.
     Query(name="wait_s", help="Seconds to wait for a result if there is none yet.", default=0, at_most=20),
     LIMIT,
@@ -75,6 +76,15 @@ async def close_job(server: ApiServer, call: Call) -> JobView | Refusal:
     """
     await server.ledger.call(CloseJob(job=call.path("id"), owner=call.identity.owner_filter))
     return await find_job(server, call, call.path("id"))
+
+
+async def heartbeat(server: ApiServer, call: Posted[Heartbeat]) -> Empty | Refusal:
+    """Report that a program still uses its job.
+
+    Once a job has had a heartbeat, the root closes it if they stop.
+    """
+    op = RecordHeartbeat(job=call.path("id"), owner=call.identity.owner, is_drop_in=call.body.is_drop_in)
+    return Empty() if await server.ledger.call(op) else job_not_found(op.job)
 
 
 async def completions(server: ApiServer, call: Call) -> Completions | Refusal:

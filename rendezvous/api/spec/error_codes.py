@@ -92,6 +92,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "replay_task": _MONEY | {_C.WRONG_STATUS},
     "resume": frozenset({_C.NOT_FOUND}),
     "resume_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),
+    "reserve_space": frozenset({_C.STORE_FULL}),
     "reuse_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "revoke": frozenset({_C.NOT_FOUND}),
     "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),

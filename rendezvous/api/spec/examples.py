@@ -45,6 +45,8 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
 BODIES: Final[Mapping[str, Any]] = {
     "submit": _SUBMISSION,
     "open_job": {"name": "tea spider"},
+    "heartbeat": {"is_drop_in": False},
+    "reserve_space": {"size_bytes": 20_000_000},
     "cancel_tasks": {"tasks": [_TASK]},
     "add": {"name": "teas", "cron": "0 6 * * mon", "timezone": "Europe/Berlin", "submission": _SUBMISSION},
     "change": {"cron": "0 6 * * *", "paused": False},

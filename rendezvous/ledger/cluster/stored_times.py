@@ -64,7 +64,7 @@ DATES: Final[Columns] = {
     "idempotency": ["at"],
     "input_blocks": ["added_at"],
     "job_counts": ["changed_at"],
-    "jobs": ["created_at"],
+    "jobs": ["created_at", "seen_at", "interrupted_at"],
     "pauses": ["since"],
     "revocations": ["at"],
     "schedules": ["created_at", "paused_at"],

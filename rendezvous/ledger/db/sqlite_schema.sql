@@ -453,6 +453,10 @@ CREATE TABLE jobs (
 	turn_s DOUBLE,
 	task_s DOUBLE,
 	prepaid_s DOUBLE,
+	is_drop_in INTEGER,
+	seen_at DOUBLE,
+	interrupted_at DOUBLE,
+	awaited_bytes INTEGER,
 	PRIMARY KEY (n),
 	UNIQUE (id)
 );

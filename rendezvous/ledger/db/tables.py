@@ -62,6 +62,13 @@ jobs = Table(
     Column("turn_s", Double),
     Column("task_s", Double),
     Column("prepaid_s", Double),
+    #: Set by the heartbeats of its program (``jobs.open_jobs``).
+    Column("is_drop_in", Integer),
+    Column("seen_at", Double),
+    #: When it was closed by a cancellation or a timeout, instead of by its program.
+    Column("interrupted_at", Double),
+    #: While it is paused for lack of space, the size of the result that did not fit (``space``).
+    Column("awaited_bytes", Number),
     Index("jobs_of_owner", "owner", "n"),
 )
 

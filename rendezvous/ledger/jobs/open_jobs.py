@@ -1,6 +1,7 @@
 """Open jobs, whose owners add tasks as results arrive.
 
 An ordinary job is done as soon as it has no unfinished task. An open job is not done until it is closed or cancelled.
+A pool's program sends heartbeats, so the root can close the job of one that was killed.
 """
 
 from __future__ import annotations
@@ -14,7 +15,20 @@ from swarm.model import JobId
 
 __all__: list[str] = []
 
-_CLOSE: Final = Sql("UPDATE jobs SET is_open = 0 WHERE id = :job AND is_open = 1 AND owner = coalesce(:owner, owner)")
+#: The timeout for the job of a ``Pool``, which continues after its machine has slept for days.
+POOL_TIMEOUT_S: Final = 30 * 86_400.0
+
+_CLOSE: Final = Sql("""
+    UPDATE jobs SET is_open = 0, interrupted_at = :interrupted_at
+    WHERE id = :job AND is_open = 1 AND owner = coalesce(:owner, owner)
+""")
+_RECORD_HEARTBEAT: Final = Sql("""
+    UPDATE jobs SET seen_at = :now, is_drop_in = coalesce(is_drop_in, :is_drop_in) WHERE id = :job AND owner = :owner
+""")
+_CLOSE_ABANDONED: Final = Sql("""
+    UPDATE jobs SET is_open = 0, interrupted_at = :now
+    WHERE is_open = 1 AND is_drop_in = :is_drop_in AND seen_at < :before
+""")
 
 
 class CloseJob(Operation[None], frozen=True, kw_only=True):
@@ -24,5 +38,28 @@ class CloseJob(Operation[None], frozen=True, kw_only=True):
     owner: str | None
 
 
-def close_job(tx: Transaction, op: CloseJob) -> None:
-    tx.db.write(_CLOSE, [{"job": op.job, "owner": op.owner}])
+class RecordHeartbeat(Operation[bool], frozen=True, kw_only=True):
+    """An operation that records that a program uses its job. It returns False if the owner has no such job."""
+
+    job: JobId
+    owner: str
+    is_drop_in: bool
+
+
+class CloseAbandonedJobs(Operation[None], frozen=True, kw_only=True):
+    """An operation that closes the drop-ins' or the pools' jobs whose last heartbeat was before a time."""
+
+    is_drop_in: bool
+    before: float
+
+
+def close_job(tx: Transaction, op: CloseJob, *, interrupted_at: float | None = None) -> None:
+    tx.db.write(_CLOSE, [{"job": op.job, "owner": op.owner, "interrupted_at": interrupted_at}])
+
+
+def record_heartbeat(tx: Transaction, op: RecordHeartbeat) -> bool:
+    return bool(tx.db.run(_RECORD_HEARTBEAT, job=op.job, owner=op.owner, is_drop_in=int(op.is_drop_in), now=tx.now))
+
+
+def close_abandoned_jobs(tx: Transaction, op: CloseAbandonedJobs) -> None:
+    tx.db.run(_CLOSE_ABANDONED, is_drop_in=int(op.is_drop_in), before=op.before, now=tx.now)

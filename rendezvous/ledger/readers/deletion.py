@@ -13,6 +13,7 @@ from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
 from rendezvous.ledger.readers.schedules import ScheduleReader
 from swarm.model import JobId, Refusal, RefusalCode
 from swarm.wire import MAX_INT, JobView
+from swarm.wire.jobs import DeletedJobs
 
 __all__: list[str] = []
 
@@ -93,14 +94,24 @@ class DeletionReader(ScheduleReader):
         """
         return min([now, *(float(row.at) for row in self._database.rows(sql, now=now) if row.at is not None)])
 
-    def list_idle_jobs(self, *, before: float, after: int) -> dict[int, JobId]:
-        """Return a page of the jobs numbered above ``after`` whose tasks last changed status before ``before``."""
+    def list_idle_jobs(self, *, before: float, after: int, drop_ins_only: bool = False) -> dict[int, JobId]:
+        """Return a page of the jobs numbered above ``after`` that were last changed or used before ``before``."""
         sql = """
             SELECT n, id FROM jobs WHERE n > :after AND created_at < :before AND NOT EXISTS (
                 SELECT 1 FROM job_counts WHERE job = n AND changed_at >= :before)
+                AND coalesce(seen_at, 0) < :before AND coalesce(interrupted_at, 0) < :before
+                AND coalesce(is_drop_in, 0) >= :drop_ins
             ORDER BY n LIMIT :limit
         """
-        return dict(self._database.rows(sql, before=before, after=after, limit=MAX_PAGE_SIZE))
+        return dict(
+            self._database.rows(sql, before=before, after=after, drop_ins=int(drop_ins_only), limit=MAX_PAGE_SIZE)
+        )
+
+    def list_deletions(self, cursor: int) -> DeletedJobs:
+        """Return a page of the audit log's deletions. A job that a restored ledger merely lacks is not among them."""
+        sql = "SELECT n, subject FROM acts WHERE n > :cursor AND act = 'deleted' ORDER BY n LIMIT :limit"
+        rows = self._database.rows(sql, cursor=cursor, limit=MAX_PAGE_SIZE)
+        return DeletedJobs(tuple(row.subject.removeprefix("job ") for row in rows), rows[-1].n if rows else cursor)
 
     def list_deleted_jobs(self) -> list[DeletedJob]:
         """Return the oldest deleted jobs that still occupy disk space."""

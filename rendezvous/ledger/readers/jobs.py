@@ -17,6 +17,7 @@ from swarm.formatting.forecast import Sample
 from swarm.formatting.ids import PART_OF_ID
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page
+from swarm.wire.jobs import MAX_SILENCE_S
 
 __all__ = ["JOBS_SEARCHED", "STEP_S", "FailureSummary", "HostBacklog", "JobReader", "slowest_s"]
 
@@ -181,10 +182,13 @@ class JobReader(RunReader):
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance, is_scheduled, is_open, is_trusted_only,
-                has_unverified_login
+                has_unverified_login, interrupted_at,
+                CASE WHEN seen_at + :silence_s < CASE WHEN is_open = 1 THEN (
+                    SELECT value FROM counters WHERE name = 'ledger_time') ELSE interrupted_at END
+                THEN seen_at END AS abandoned_at
             FROM jobs WHERE n IN (SELECT value FROM json_each(:jobs))
         """
-        jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
+        jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers, silence_s=MAX_SILENCE_S)}
         return {
             number: JobView(
                 id=jobs[number].id,
@@ -202,6 +206,8 @@ class JobReader(RunReader):
                 size_bytes=sizes.get(number, 0),
                 is_scheduled=bool(jobs[number].is_scheduled),
                 is_open=bool(jobs[number].is_open),
+                is_interrupted=jobs[number].interrupted_at is not None,
+                abandoned_at=jobs[number].abandoned_at,
                 trusted_only=bool(jobs[number].is_trusted_only),
                 has_unverified_login=bool(jobs[number].has_unverified_login),
                 opted_out=min(opted_out.get(number, 0), tasks.get(Status.FAILED, 0)),  # the counts are older

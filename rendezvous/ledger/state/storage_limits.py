@@ -14,7 +14,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.formatting.sizes import format_bytes
-from swarm.model import Refusal, RefusalCode
+from swarm.model import JobId, Refusal, RefusalCode
 
 __all__: list[str] = []
 
@@ -100,3 +100,6 @@ class StorageReader(Reader):
     def measure_storage(self, owner: str) -> int:
         """Add up the bytes that a requester stores. This reads all of its jobs."""
         return int(self._database.row(_MEASURE_OWNER, owner=owner).size_bytes)
+
+    def measure_job(self, job: JobId) -> int:
+        return int(self._database.row(_MEASURE.format(jobs="id = :job"), job=job).size_bytes)

@@ -55,6 +55,10 @@ BAD_RUN: Final = FindingType("bad_run", Severity.BAD, "{warning}", "{repair}")
 BROKEN_FIELD: Final = _gap("broken_field", "{warning}", "{repair}")
 CANCELLED: Final = _gap("unfinished", "{count} cancelled", noun="task")
 UNFINISHED: Final = _gap("unfinished", "{progress}", "follow progress with: `swarm watch {job}`")
+STILL_OPEN: Final = _gap(
+    "unfinished", "{progress}", "if its program was killed, end the job with: `swarm cancel {job}`"
+)
+ABANDONED: Final = _gap("abandoned", "its program was last seen at {time}, and may not have submitted all of its calls")
 NO_ROWS: Final = _gap("no_rows", "no page yielded a row", "test the fields on one page with `swarm try`")
 ALL_OPTED_OUT: Final = _gap(
     "no_rows", "every page opted out of the job's purpose or yielded no row", "ask the site's owner for permission"

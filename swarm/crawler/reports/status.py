@@ -11,6 +11,7 @@ from swarm.crawler.reports import catalog
 from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.siblings import SiblingIndex
 from swarm.formatting.counts import number_of
+from swarm.formatting.durations import format_time
 from swarm.jobs.remedies import build_remedy
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import TERMINAL, Status
@@ -27,6 +28,13 @@ def report_status(job: JobView) -> JobReport:
     return JobReport(job=job, findings=(*unchecked, *list_status_findings(job)))
 
 
+def _report_unfinished(job: JobView) -> JobFinding:
+    left = job.total - sum(job.counts.get(status, 0) for status in TERMINAL)
+    progress = f"{left} of {job.total} tasks are unfinished" if left else "the job has not finished"
+    kind = catalog.STILL_OPEN if job.is_open and (job.abandoned_at or not left) else catalog.UNFINISHED
+    return kind.create(left, progress=progress, job=job.id)
+
+
 def list_status_findings(
     job: JobView,
     siblings: SiblingIndex | None = None,
@@ -37,10 +45,10 @@ def list_status_findings(
     """Yield the findings of a job's status. Reaching a page limit that the user did not choose is a gap."""
     if cancelled := job.counts.get(Status.CANCELLED):
         yield catalog.CANCELLED.create(cancelled)
+    if job.abandoned_at is not None:
+        yield catalog.ABANDONED.create(time=format_time(job.abandoned_at))
     if not job.done:
-        left = job.total - sum(job.counts.get(status, 0) for status in TERMINAL)
-        progress = f"{left} of {job.total} tasks are unfinished" if left else "the job has not finished"
-        yield catalog.UNFINISHED.create(left, progress=progress, job=job.id)
+        yield _report_unfinished(job)
     for warning in job.warnings:
         kind = catalog.BAD_RUN if warning.is_bad_run else catalog.BROKEN_FIELD
         yield kind.create(example=next(iter(warning.pages), ""), warning=warning.message, repair=warning.repair)

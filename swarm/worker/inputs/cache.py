@@ -229,6 +229,13 @@ class InputCache:
             target_bytes = self.total_bytes - size_bytes
             await self._evict_while(lambda: self.total_bytes > target_bytes)
 
+    async def discard(self, cids: set[Cid]) -> None:
+        """Delete those of these inputs that are not in use."""
+        async with self._admitting:
+            for cid in cids & self._entries.keys():
+                if not self._entries[cid].users:
+                    await self._delete(cid)
+
     async def _acquire(self, ref: ContentRef) -> _Entry:
         parse_cid(ref.cid)
         self.check_size(ref.size_bytes)

@@ -53,6 +53,7 @@ class Inputs:
         get_peers: Returns the worker's peer, or None while it has none.
         traffic: The owner's limits on downloads, if any.
         on_received: Called with the size of each leaf that is downloaded.
+        track: Records that a job uses an input.
     """
 
     def __init__(
@@ -62,7 +63,10 @@ class Inputs:
         get_peers: Callable[[], InputPeers | None],
         traffic: Traffic | None = None,
         on_received: Callable[[int], object] = lambda _: None,
+        *,
+        track: Callable[[JobId, list[Cid]], None] = lambda _job, _cids: None,
     ) -> None:
+        self._track = track
         self._on_received = on_received
         self._get_peers = get_peers
         self._traffic = traffic
@@ -90,6 +94,7 @@ class Inputs:
             if not source.is_approved:
                 await source.fetch_permit()
             self._approved[job, source.ref.cid] = None
+            self._track(job, [source.ref.cid])
 
     async def _download(self, file: BlockFile, source: RootSource) -> None:
         await Download(file, source, self._get_peers, self._traffic, self._on_received).run()

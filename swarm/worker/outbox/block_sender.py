@@ -10,7 +10,7 @@ meantime.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final, Protocol
 
@@ -21,7 +21,7 @@ from swarm.content.bundle import encode_bundle, group_blocks
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, SwarmError
-from swarm.model import Cid, TaskId
+from swarm.model import Cid, RefusalCode, TaskId
 from swarm.net.backoff import backoff
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.records import JournalRecord
@@ -89,6 +89,7 @@ class BlockSender:
         rng: the source of jitter.
         send_bundle: tried first, if given.
         stalled: called after ``hold`` with the same reason, and an error that has the cause and the remedy.
+        admit: called for each result if the root's store is full. It returns False to drop the upload.
     """
 
     def __init__(
@@ -102,7 +103,9 @@ class BlockSender:
         rng: random.Random,
         send_bundle: SendBundle | None = None,
         stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None,
+        admit: Callable[[JournalRecord], Awaitable[bool]] | None = None,
     ) -> None:
+        self._admit = admit
         self._stalled = stalled
         self._send_bundle = send_bundle
         self._storage = storage
@@ -129,14 +132,18 @@ class BlockSender:
         """
         delays, restarted = retry_delays(self._rng), False
         delivered: set[Cid] = set()
+        pending = records
         while True:
             # Restart only once, because the upload may just be slow.
             with trio.CancelScope() if restarted else self._restartable() as attempt:
                 try:
-                    lost = await self._send_once(records, delivered, via_session=via_session)
+                    lost = await self._send_once(pending, delivered, via_session=via_session)
                 except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
                     self._record_failure(records, exc)
-                    await trio.sleep(next(delays))
+                    if self._admit is not None and getattr(exc.__cause__, "code", None) == RefusalCode.STORE_FULL:
+                        pending = [record for record in pending if await self._admit(record)]
+                    if pending:
+                        await trio.sleep(next(delays))
                 else:
                     self._record_success(records)
                     return lost

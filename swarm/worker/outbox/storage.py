@@ -8,6 +8,7 @@ results. When it is full, all unneeded blocks are evicted.
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final
@@ -92,6 +93,7 @@ class Storage:
         keeps_copies: bool = True,
     ) -> None:
         self.keeps_copies = keeps_copies
+        self.evictions = 0
         #: Called to free this many bytes if the blocks that are still needed do not fit.
         self.evict_inputs: Callable[[int], Awaitable[None]] = _evict_nothing
         self._blocks = blocks
@@ -157,6 +159,10 @@ class Storage:
         """Return the most that an execution could still store, if everything else were evicted."""
         return self._blocks.measure_total_room() - self._pinned_bytes[fence]
 
+    async def measure(self, roots: Sequence[Cid]) -> int:
+        """Return the compressed size of this content in the block store."""
+        return await trio.to_thread.run_sync(self._blocks.measure, roots)
+
     def take_buffered(self, fence: int) -> list[CompressedBlock]:
         """Remove and return an execution's buffered content."""
         blocks = self._buffered.pop(fence, [])
@@ -201,16 +207,20 @@ class Storage:
         del self._pinned_bytes[fence]
         self.take_buffered(fence)
 
-    async def evict(self) -> None:
-        """Remove every block that no running execution or journal record needs, as far as the disk allows."""
+    async def evict(self, keep: Iterable[Cid] = ()) -> None:
+        """Remove every block that no running execution or journal record needs, as far as the disk allows.
+
+        ``keep`` has further root CIDs. It is iterated in a thread.
+        """
         self._written_bytes = 0
         try:
             removed, freed_bytes = await trio.to_thread.run_sync(
-                lambda: self._blocks.collect(self._needed_from_thread(), min_age_s=0.0)
+                lambda: self._blocks.collect(itertools.chain(self._needed_from_thread(), keep), min_age_s=0.0)
             )
         except StoreFull as exc:  # updating the index and compacting need space too
             log.info("blocks_not_evicted", reason=str(exc))
         else:
+            self.evictions += 1
             log.info("blocks_evicted", removed=removed, freed_bytes=freed_bytes)
 
     def _needed_from_thread(self) -> Iterator[Cid]:

@@ -23,7 +23,7 @@ from swarm.content.cid import build
 from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, decode_manifest, encode_manifest
 from swarm.errors import MalformedInput, StoreFull, SwarmError
-from swarm.model import Cid, Reason, TaskId
+from swarm.model import Cid, JobId, Reason, TaskId
 from swarm.process.logs import working_on
 from swarm.protocol.poll import CompletionProof, Done, Failed, Grant
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
@@ -107,7 +107,7 @@ class Hooks:
         adopt: queues a report from a previous boot.
         restore_lease: restores the lease of a result from a previous boot during its upload.
         defer: releases a deferred task and backs off.
-        abandon: releases a task whose result was lost locally.
+        abandon: releases a task whose result cannot be delivered.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         handle_local_failure: releases a failed task and returns True if the worker itself caused the failure.
@@ -147,6 +147,8 @@ class Uploads:
         provide: called with the root CIDs of each uploaded result, to advertise them to peers.
         term: returns the ledger's current term.
         awaits_pay: checks whether a voucher is still expected for a result.
+        reserve_space: asks the root whether it has room for a result of a given size.
+        track: records the root CIDs of a job's result that may stay on disk.
     """
 
     def __init__(
@@ -164,7 +166,11 @@ class Uploads:
         term: Callable[[], int] = lambda: 0,
         awaits_pay: Callable[[Done], bool] = lambda _: False,
         send_bundle: SendBundle | None = None,
+        reserve_space: Callable[[TaskId, int], Awaitable[bool]] | None = None,
+        track: Callable[[JobId, Iterable[Cid]], None] = lambda _job, _cids: None,
     ) -> None:
+        self._reserve_space = reserve_space
+        self._track = track
         self._term = term
         self._awaits_pay = awaits_pay
         self._prove = prove
@@ -180,6 +186,7 @@ class Uploads:
             hold=hooks.hold,
             resume=hooks.resume,
             stalled=hooks.stalled,
+            admit=self._admit,
             rng=rng,
         )
         self._max_backlog_bytes = max_owed_bytes
@@ -278,6 +285,8 @@ class Uploads:
             size_bytes=len(body) + sum(ref.size_bytes for ref in refs),
             blocks=tuple(by_cid[ref.cid] for ref in refs if ref.cid in by_cid),
         )
+        if self._storage.keeps_copies or not record.is_self_contained:
+            self._track(grant.task.job, [done.cid, *(ref.cid for ref in refs)])
         await self._persist(record)
         if is_inline:
             await self._report(record)
@@ -303,7 +312,25 @@ class Uploads:
 
     async def _upload_large(self) -> None:
         async for record in self._large:
-            await self._upload([record])
+            if await self._admit(record):
+                await self._upload([record])
+
+    async def _admit(self, record: JournalRecord) -> bool:
+        """Reserve space for a result. If the root has none, release the task, so that other jobs can use its slot."""
+        if self._reserve_space is None or self.is_resubmitted(record.task):  # it may have earned a reward already
+            return True
+        refs = decode_manifest(record.manifest or b"").new_content_refs()
+        size_bytes = record.frame_bytes + await self._storage.measure([ref.cid for ref in refs])
+        if await self._reserve_space(record.task, size_bytes):
+            return True
+        log.warning("result_kept", task_id=record.task, fence=record.fence, why="the root's store has no room")
+        self._hooks.abandon(record.fence)
+        self._storage.release(record.fence)
+        await self.shelve(record)
+        if self._journal.owed_bytes > self._max_backlog_bytes:  # keeping it would stall this worker
+            self._journal.delete(*record.key)
+            self._check_backlog()
+        return False
 
     async def _upload_small(self) -> None:
         """Upload one batch at a time. The next one fills until the root responds, so a busy root gets larger ones."""

@@ -69,6 +69,9 @@ class FakeClient:
     def open_job(self, name, **options):
         return "job"
 
+    def _send_heartbeat(self, job, is_drop_in):
+        pass
+
     def job(self, job):
         return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False, stalls=self.stalls)
 

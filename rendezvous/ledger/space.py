@@ -1,0 +1,61 @@
+"""The jobs that are paused for lack of space. ``rendezvous.store.space`` decides which."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from rendezvous.ledger.admin import pause
+from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.admin_ops import Pause
+from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.policy.pauses import Scope
+from swarm.model import Address, JobId, TaskId
+
+__all__: list[str] = []
+
+#: The ``who`` of these pauses.
+THE_STORE: Final = "the store"
+
+_SET_AWAITED: Final = Sql("UPDATE jobs SET awaited_bytes = :awaited_bytes WHERE id = :job")
+
+
+class PauseForSpace(Operation[None], frozen=True, kw_only=True):
+    """An operation that pauses a job, unless it is paused already."""
+
+    job: JobId
+    why: str
+    awaited_bytes: int = 0
+
+
+def pause_for_space(tx: Transaction, op: PauseForSpace) -> None:
+    if op.job not in tx.rule_cache.rules.pauses.jobs:
+        pause(tx, Pause(scope=Scope.JOB, name=op.job, who=THE_STORE, why=op.why))
+        tx.db.run(_SET_AWAITED, job=op.job, awaited_bytes=op.awaited_bytes)
+
+
+class SpacePause(NamedTuple):
+    why: str
+    awaited_bytes: int
+
+
+class SpaceReader(Reader):
+    """The ledger reader's queries for the store's guard."""
+
+    def list_space_pauses(self) -> dict[JobId, SpacePause]:
+        sql = """
+            SELECT id, why, awaited_bytes FROM pauses JOIN jobs ON jobs.id = pauses.name
+            WHERE scope = 'job' AND who = :who AND resumed_to IS NULL
+        """
+        return {row.id: SpacePause(row.why, row.awaited_bytes or 0) for row in self._database.rows(sql, who=THE_STORE)}
+
+    def list_holders(self, tasks: Collection[TaskId]) -> dict[tuple[TaskId, Address], JobId]:
+        """Return the job of each of these tasks that is active, by the task and its worker."""
+        sql = """
+            SELECT tasks.id, address, jobs.id AS job FROM tasks
+            JOIN jobs ON jobs.n = tasks.job JOIN workers ON workers.n = tasks.worker
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND status = 'active'
+        """
+        return {(row.id, row.address): row.job for row in self._database.rows(sql, tasks=list(tasks))}

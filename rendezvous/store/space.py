@@ -1,0 +1,122 @@
+"""The guard that keeps one job from filling the store. ``docs/reference/storage.md`` has its rules."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+from cachetools import TTLCache
+
+from rendezvous.ledger.cluster.roles import LeaderRole
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.admin_ops import Resume
+from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.space import THE_STORE, PauseForSpace
+from rendezvous.policy.pauses import Scope
+from rendezvous.store.port import RootStore
+from swarm.errors import SwarmError
+from swarm.formatting.sizes import format_bytes
+from swarm.model import Address, JobId, Refusal, RefusalCode, TaskId
+from swarm.storage.blocks import Capacity
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+#: The store is nearly full below this much free space. The largest job then pauses, and its running tasks can finish.
+HEADROOM_SHARE: Final = 0.2
+MAX_HEADROOM_BYTES: Final = 1_000_000_000
+#: The part of the headroom that is left to small jobs.
+RESERVE_SHARE: Final = 0.25
+#: A job resumes at this multiple of the free space at which it would pause.
+RESUME_FACTOR: Final = 1.25
+#: The store is checked before writes at this rate could reach the headroom.
+MAX_BYTES_PER_S: Final = 200_000_000
+MIN_INTERVAL_S: Final = 0.2
+MAX_INTERVAL_S: Final = 5.0
+#: The longest that the upload of a worker that has died can delay others.
+RESERVATION_S: Final = 60.0
+MAX_RESERVATIONS: Final = 1_000
+
+
+def _compute_headroom(capacity: Capacity) -> float:
+    return min(HEADROOM_SHARE * capacity.size_bytes, MAX_HEADROOM_BYTES)
+
+
+async def has_room(ledger: Ledger, capacity: Capacity | None, job: JobId | None, size_bytes: int) -> bool:
+    """Return whether a job may store more. It may use the reserve only if it leaves as much as it stores."""
+    if capacity is None:
+        return True
+    left_bytes = capacity.free_bytes - size_bytes
+    if left_bytes >= RESERVE_SHARE * _compute_headroom(capacity):
+        return True
+    return job is not None and left_bytes >= size_bytes + await ledger.read(lambda reader: reader.measure_job(job))
+
+
+class SpaceGuard:
+    """A service that pauses the jobs which would fill the store, and resumes them when it has room."""
+
+    def __init__(self, ledger: Ledger, store: RootStore) -> None:
+        self._ledger: Final = ledger
+        self._store: Final = store
+        self._reserving: Final = asyncio.Lock()
+        self._reserved: Final[TTLCache[TaskId, int]] = TTLCache(MAX_RESERVATIONS, RESERVATION_S)
+
+    async def reserve(self, task: TaskId, worker: Address, size_bytes: int) -> Refusal | None:
+        """Reserve space for a result, or pause its job. A result without a lease is only checked."""
+        async with self._reserving:
+            tasks = [task, *self._reserved]
+            holders = await self._ledger.read(lambda reader: reader.list_holders(tasks), brief=True)
+            job = holders.get((task, worker))
+            for finished in set(tasks) - {held for held, _ in holders}:
+                self._reserved.pop(finished, None)
+            others_bytes = sum(self._reserved.get(held, 0) for held, _ in holders if held != task)
+            capacity = await self._store.capacity()
+            if await has_room(self._ledger, capacity, job, size_bytes + others_bytes):
+                if job is not None:
+                    self._reserved[task] = size_bytes
+                return None
+        if await has_room(self._ledger, capacity, job, size_bytes):
+            return Refusal(RefusalCode.RATE_LIMITED, "other uploads may need this space; ask again", 1.0)
+        why = f"the root's store has no room for a result of {format_bytes(size_bytes)}"
+        if job is not None:
+            await self._ledger.call(PauseForSpace(job=job, why=why, awaited_bytes=size_bytes))
+        return Refusal(RefusalCode.STORE_FULL, why)
+
+    async def run(self) -> None:
+        """Check the store until cancelled."""
+        while True:
+            delay_s = MAX_INTERVAL_S
+            try:
+                if self._ledger.cluster.holds(LeaderRole.REAPER) and (capacity := await self._store.capacity()):
+                    await self._check(capacity)
+                    delay_s = (capacity.free_bytes - _compute_headroom(capacity)) / MAX_BYTES_PER_S
+            except (SwarmError, OSError) as exc:
+                log.warning("store_not_checked", reason=str(exc))
+            await asyncio.sleep(min(max(delay_s, MIN_INTERVAL_S), MAX_INTERVAL_S))
+
+    async def _check(self, capacity: Capacity) -> None:
+        headroom_bytes = _compute_headroom(capacity)
+        pauses = await self._ledger.read(LedgerReader.list_space_pauses, brief=True)
+        if not pauses and capacity.free_bytes >= headroom_bytes:
+            return
+        jobs = await self._ledger.read(lambda reader: [*reader.running_jobs(MAX_PAGE_SIZE), *map(reader.job, pauses)])
+        sizes = {job.id: job.size_bytes or 0 for job in jobs if job is not None and not job.done}
+        largest_bytes = max(sizes.values(), default=0)
+        for job in sizes.keys() | pauses.keys():
+            size_bytes = sizes.get(job, 0)
+            share = 1.0 if size_bytes == largest_bytes else RESERVE_SHARE
+            min_free_bytes = min(size_bytes, share * headroom_bytes)
+            if job not in pauses and capacity.free_bytes < min_free_bytes:
+                why = f"the root's store is nearly full, and this job's results take {format_bytes(size_bytes)}"
+                await self._ledger.call(PauseForSpace(job=job, why=why))
+            elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
+                await self._resume_if_fits(capacity, job, pauses[job].awaited_bytes)
+        if pauses:
+            await self._store.free_space()
+
+    async def _resume_if_fits(self, capacity: Capacity, job: JobId, size_bytes: int) -> None:
+        if await has_room(self._ledger, capacity, job, size_bytes):
+            await self._ledger.call(Resume(scope=Scope.JOB, name=job, who=THE_STORE, own_only=True))
