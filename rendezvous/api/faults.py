@@ -7,10 +7,12 @@ import structlog
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.faults import is_scope
+from swarm._compat.stored_text import split_traceback
 from swarm.errors import SwarmError
 from swarm.model import JobId
-from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line
+from swarm.wire.workers import CALL_RETRIED, FUNCTION_FAILS, Stall, to_line
 
 __all__: list[str] = []
 
@@ -22,6 +24,20 @@ async def find_job_faults(server: ApiServer, job: JobId, *, kind: str | None = N
     now = server.ledger.now()
     quarantines = await server.ledger.read(lambda reader: reader.job_faults(job, kind=kind, now=now), brief=True)
     return tuple(_describe(server, quarantine) for quarantine in quarantines)
+
+
+async def find_retries(server: ApiServer, job: JobId) -> tuple[Stall, ...]:
+    """Describe one failure of each of a job's functions that is not final yet."""
+    now = server.ledger.now()
+    retries = await server.ledger.read(lambda reader: reader.list_retries(job, now=now), brief=True)
+    return tuple(
+        Stall(
+            code=CALL_RETRIED,
+            message=to_line(f"a call failed on worker {_name(server, worker)}: {split_traceback(error)[0]}"),
+            hint=to_line(f"{function}() is repeated on another worker, as soon as one is free"),
+        )
+        for function, (worker, error) in retries.items()
+    )
 
 
 async def update_fault_alerts(server: ApiServer) -> None:
@@ -42,11 +58,14 @@ async def update_fault_alerts(server: ApiServer) -> None:
         server.alerts.begin(FUNCTION_FAILS, fault.message, hint=fault.hint, subject=worker)
 
 
+def _name(server: ApiServer, ref: WorkerRef) -> str:
+    worker = server.fleet.get(ref)
+    return ref.address if worker is None else worker.name
+
+
 def _describe(server: ApiServer, quarantine: QuarantineView) -> Stall:
-    worker = server.fleet.get(quarantine.worker)
-    name = quarantine.worker.address if worker is None else worker.name
     return Stall(
         code=FUNCTION_FAILS,
-        message=to_line(f"worker {name} {quarantine.why}"),
+        message=to_line(f"worker {_name(server, quarantine.worker)} {quarantine.why}"),
         hint="the calls go to other workers until its owner has fixed the error",
     )

@@ -110,7 +110,8 @@ def explain_stall(worker: Worker, refusal: Refusal | None) -> Refusal | None:
     """Return the worker's own reason for taking no tasks, unless the scheduler's would outlast it."""
     if worker.stall is None or (refusal is not None and refusal.code in _LASTING_REFUSALS):
         return refusal
-    return Refusal(RefusalCode.WORKER_STALLED, f"{_describe(worker, worker.stall)}; {worker.stall.hint}")
+    message = f"{_describe(worker, worker.stall)}; {worker.stall.hint}"
+    return Refusal(RefusalCode.WORKER_STALLED, message, details={"stall": worker.stall.code})
 
 
 def _find_worker_problems(server: ApiServer) -> dict[str, Stall]:

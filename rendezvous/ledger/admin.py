@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
 from rendezvous.ledger.models.admin_ops import (
@@ -29,7 +31,7 @@ from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
 from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
-from rendezvous.ledger.tasks.failures import fail, release_task, set_report
+from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task, set_report
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.spot_checks import discard_held_results
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
@@ -71,6 +73,9 @@ _UNPARK_JOB: Final = Sql("""
     SELECT 'job', id, :who, '', :now, 0 FROM jobs WHERE n = :job
     ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
 """)
+_ACTIVE_OF_JOB: Final = Sql("""
+    SELECT seq FROM tasks WHERE status = 'active' AND job + 0 = (SELECT n FROM jobs WHERE id = :job)
+""")  # the addition selects the small index of active tasks
 _UNFINISHED_JOBS: Final = Sql("""
     SELECT DISTINCT job FROM job_counts WHERE status IN ('waiting', 'pending', 'active') AND tasks > 0
 """)
@@ -336,9 +341,17 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
 
 
 def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
-    """Requeue dead letters, resetting their attempts and lost leases and starting a new funding generation."""
+    """Requeue dead letters, resetting their attempts and lost leases and starting a new funding generation.
+
+    A call whose worker is offline is requeued too, because its lease may last for another hour.
+    """
 
     def handle(row: TaskRow) -> Status | Refusal:
+        if _is_stranded(tx, row):
+            row.lease_until = tx.now
+            expire_lease(tx, row)
+            if row.status is Status.PENDING:
+                return row.status
         if row.status is not Status.FAILED:
             return _wrong_status(row, "replayed")
         refusal = tx.rule_cache.check_code_sender(row.requirements.kind, row.owner) or _reclaim_dedupe_key(tx, row)
@@ -358,7 +371,15 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
         tx.transition(row, Transition.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
         return row.status
 
+    if op.job is not None and op.after is None:
+        stranded = [row.id for row in tx.select(_ACTIVE_OF_JOB, job=op.job) if _is_stranded(tx, row)]
+        op = replace(op, tasks=(*op.tasks, *stranded))
     return _apply_to_selection(tx, op, handle, FAILED_OF_JOB)
+
+
+def _is_stranded(tx: Transaction, row: TaskRow) -> bool:
+    is_running_call = row.status is Status.ACTIVE and row.requirements.rules.survives_outages
+    return is_running_call and not tx.fleet.is_live(row.holder, now=tx.now)
 
 
 def _actor(owner: str | None) -> Actor:

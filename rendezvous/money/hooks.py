@@ -40,6 +40,7 @@ from rendezvous.money.recovery import events, report
 from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.rows import list_missing, load_payment
 from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, RefusalCode, Status, TaskId, Wei
+from swarm.wire.workers import AWAITING_FUNDING
 
 __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 
@@ -161,7 +162,9 @@ class Hooks:
 
     def check_affordable(self, row: TaskRow, worker: int | None = None) -> Refusal | None:
         hold = self._headroom.check(row, worker) if self._tx.counter(HAS_SPENDING_LIMITS) else None
-        return None if hold is None else Refusal(RefusalCode.PAUSED, f"{hold.message}; {hold.hint}")
+        if hold is None:
+            return None
+        return Refusal(RefusalCode.PAUSED, f"{hold.message}; {hold.hint}", details={"stall": AWAITING_FUNDING})
 
     def reserve(self, row: TaskRow, worker: int) -> None:
         if self._tx.counter(HAS_SPENDING_LIMITS):

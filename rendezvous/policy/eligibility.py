@@ -18,7 +18,7 @@ from rendezvous.policy.budget import check_budget
 from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits, check_max_per_worker
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.families import CALL, FamilyRules, choose_rules
-from rendezvous.policy.faults import name_scope
+from rendezvous.policy.faults import SCOPE_SEPARATOR
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
 from rendezvous.policy.quarantine import CLEAN, HostRecord, check_record, check_requeued, check_widely_blocked
@@ -101,7 +101,7 @@ class Requirements:
         disputed: two workers saw different pages, so a trusted worker should fetch it next.
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
         prepaid: that worker has been paid for them, so they earn no further reward.
-        job: the job of the tasks, if they have ``max_per_worker``, or another local program has set them aside.
+        job: the job of the tasks, if a rule applies per job, or another local program has set them aside.
         has_urls: if False, no limit or rule for hosts applies.
         collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
             collateral may have them.
@@ -109,6 +109,8 @@ class Requirements:
         priority: the tasks' priority if they take turns, otherwise None.
         resources: what each call reserves, if anything.
         max_per_worker: the number of the job's calls that one worker may hold.
+        function: the function of calls that bring their code, which all have one kind.
+        confirms_errors: see ``Call``.
     """
 
     tier: str
@@ -131,6 +133,8 @@ class Requirements:
     priority: int | None = None
     resources: Resources | None = None
     max_per_worker: int | None = None
+    function: str | None = None
+    confirms_errors: bool = False
 
     @cached_property
     def rules(self) -> FamilyRules:
@@ -142,7 +146,8 @@ class Requirements:
         """The scope in which a worker's failures are counted, or None if no other worker could do better."""
         if not self.rules.depends_on_machine or self.kind == LOCAL_KIND or self.owner is None or self.has_context:
             return None
-        return name_scope(self.kind, self.owner)
+        job = self.job if self.confirms_errors else None  # a pickled function has no version
+        return ":".join(filter(None, (self.kind, self.function, job))) + SCOPE_SEPARATOR + self.owner
 
     @property
     def is_call(self) -> bool:

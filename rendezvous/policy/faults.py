@@ -1,163 +1,147 @@
-"""The test that tells a broken worker from a function that fails everywhere.
+"""The states that tell a broken worker from a function that fails everywhere.
 
-A worker that fails several calls in a row is *suspected*. Failing is fast, so it would take most of the queue. It is
-therefore limited to occasional *probes*, but only while a worker that is not suspected could run the calls instead.
-If no such worker takes any of them, the suspicion cannot be tested, and it stops holding calls back after a while.
-
-Bad arguments also fail in a row, so the worker is *blamed* and quarantined only once another worker has completed a
-call that it failed. If other workers have failed too, they may all have shared an outage that has now ended. The worker
-must then fail again after that result. Any result of its own ends both states.
-
-The record is a ``HostRecord`` whose host is a *scope*: one function of one requester. No requester can therefore affect
-the calls of another. ``reports`` are the consecutive failures, and ``held_until`` is the time of the next probe.
-``careful`` means that another worker has completed such a call, and that the failures have been dated to that time.
+A worker has a state in each *scope*: one function of one requester, so that no requester can affect another's calls.
+Failing is fast, so a broken worker would take most of the queue. It is therefore limited to occasional *probes* while a
+better worker is online, however busy that is.
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 import attrs
 
-from rendezvous.policy.quarantine import CLEAN, QUARANTINE_S, HostRecord, start_quarantine
+from rendezvous.policy.quarantine import QUARANTINE_S, HostRecord
 from swarm.content.calls import KIND_PREFIX
 from swarm.model import Refusal, RefusalCode
 
 __all__: list[str] = []
 
-#: A worker is suspected after this many consecutive failures.
+#: The number of consecutive failures that make a streak.
 MAX_FAILURES: Final = 5
-#: Each false alarm doubles that limit, up to this many times, so that a job with many bad inputs keeps its workers.
-MAX_DOUBLINGS: Final = 2
-#: A function that also fails on other workers may fail at random, so blame requires this multiple of the limit.
-DOUBT_FACTOR: Final = 2
+#: The same after a false suspicion, so that a job with many bad inputs keeps its workers.
+MAX_FAILURES_IF_CLEARED: Final = 20
 #: The bounds of the interval between probes. Between them, it is the time for which the worker has been failing.
 MIN_PROBE_INTERVAL_S: Final = 2.0
 MAX_PROBE_INTERVAL_S: Final = 60.0
-#: The time after the first failed probe for which calls wait for workers that are busy with other work.
-MAX_HOLD_S: Final = 120.0
 #: Neither a host nor a kind contains this.
 SCOPE_SEPARATOR: Final = "/"
 
-_MAX_REPORTS: Final = DOUBT_FACTOR * MAX_FAILURES << MAX_DOUBLINGS
+
+class State(Enum):
+    HEALTHY = auto()
+    CLEARED = auto()  #: It was suspected, and then returned a result.
+    SUSPECTED = auto()  #: It may only have had bad arguments.
+    RETESTED = auto()  #: It may have shared an outage that has ended, so blame needs a new failure.
+    BLAMED = auto()  #: It is quarantined, and becomes suspected when that expires.
 
 
-def name_scope(kind: str, owner: str) -> str:
-    return f"{kind}{SCOPE_SEPARATOR}{owner}"
+class Event(Enum):
+    STREAK = auto()
+    RESULT = auto()
+    FAILED_ALONE = auto()  #: Another worker has completed a call of its streak, and no other has failed recently.
+    FAILED_WITH_OTHERS = auto()  #: The same, but others have failed too.
+
+
+#: Any other event leaves the state unchanged.
+TRANSITIONS: Final = {
+    (State.HEALTHY, Event.STREAK): State.SUSPECTED,
+    (State.CLEARED, Event.STREAK): State.SUSPECTED,
+    (State.SUSPECTED, Event.RESULT): State.CLEARED,
+    (State.SUSPECTED, Event.FAILED_ALONE): State.BLAMED,
+    (State.SUSPECTED, Event.FAILED_WITH_OTHERS): State.RETESTED,
+    (State.RETESTED, Event.RESULT): State.CLEARED,
+    (State.RETESTED, Event.FAILED_ALONE): State.BLAMED,
+    (State.RETESTED, Event.FAILED_WITH_OTHERS): State.BLAMED,
+    (State.BLAMED, Event.RESULT): State.HEALTHY,
+}
+
+
+@attrs.define(kw_only=True)
+class FaultRecord:
+    """A worker's state in one scope. It is stored in the columns of a ``HostRecord``."""
+
+    state: State = State.HEALTHY
+    #: The times of its consecutive failures. A retest dates them to its start.
+    failures: tuple[float, ...] = ()
+    error: str | None = None
+    probe_at: float = 0.0
+    blamed_until: float | None = None
+    #: Completes a sentence that starts with the worker's name.
+    blame: str | None = None
+
+    @classmethod
+    def decode(cls, stored: HostRecord, *, now: float) -> FaultRecord:
+        record = cls(failures=stored.reports, error=stored.held_why, probe_at=stored.held_until or 0.0)
+        if stored.is_quarantined(now):
+            record.state = State.BLAMED
+            record.blamed_until = stored.quarantined_until
+            record.blame = stored.quarantined_why
+        elif stored.held_until is not None:
+            record.state = State.RETESTED if stored.careful else State.SUSPECTED
+        elif stored.quarantines:
+            record.state = State.CLEARED
+        return record
+
+    def encode(self) -> HostRecord:
+        return HostRecord(
+            reports=self.failures,
+            held_why=self.error,
+            held_until=self.probe_at if self.is_probed else None,
+            careful=self.state is State.RETESTED,
+            quarantined_until=self.blamed_until if self.is_blamed else None,
+            quarantined_why=self.blame,
+            quarantines=int(self.state in (State.CLEARED, State.BLAMED)),
+        )
+
+    @property
+    def is_probed(self) -> bool:
+        return self.state not in (State.HEALTHY, State.CLEARED)
+
+    @property
+    def is_blamed(self) -> bool:
+        return self.state is State.BLAMED
+
+    def apply(self, event: Event) -> None:
+        self.state = TRANSITIONS.get((self.state, event), self.state)
+
+    def add_failure(self, error: str, *, granted_at: float, is_probe: bool, is_proven: bool, now: float) -> None:
+        """Count a failure. The first probe is due at once, and one that fails delays the next."""
+        self.error = error
+        if self.state is State.RETESTED and granted_at < self.failures[0]:  # the call began during the outage
+            self.failures = (now,) * len(self.failures)
+        self.failures = (*self.failures[:MAX_FAILURES_IF_CLEARED], now)
+        if is_probe:
+            self.probe_at = now + min(max(now - self.failures[0], MIN_PROBE_INTERVAL_S), MAX_PROBE_INTERVAL_S)
+        limit = MAX_FAILURES_IF_CLEARED if self.state is State.CLEARED and is_proven else MAX_FAILURES
+        if len(self.failures) >= limit:
+            self.apply(Event.STREAK)
+
+    def is_in_streak(self, failed_at: float, *, is_flaky: bool) -> bool:
+        """Return whether a failure is evidence. If healthy workers fail too, the streak must be twice as long."""
+        if is_flaky and not self.is_blamed and len(self.failures) < 2 * MAX_FAILURES:
+            return False
+        if self.state is State.RETESTED:
+            return failed_at > self.failures[0]
+        return self.is_probed and failed_at >= self.failures[0]
+
+    def contradict(self, function: str, *, have_others_failed: bool, now: float) -> None:
+        """Record that another worker has completed a call of this one's streak."""
+        self.apply(Event.FAILED_WITH_OTHERS if have_others_failed else Event.FAILED_ALONE)
+        if self.is_blamed:
+            self.blamed_until = now + QUARANTINE_S
+            self.blame = self.blame or f"fails calls of {function}() that other workers complete: {self.error}"
+        else:
+            self.failures = (now,) * len(self.failures)
+
+    def refuse(self, *, now: float) -> Refusal:
+        retry_after_s = max(self.probe_at - now, MIN_PROBE_INTERVAL_S)
+        if self.is_blamed:
+            return Refusal(RefusalCode.QUARANTINED, f"this worker {self.blame}", retry_after_s=retry_after_s)
+        message = f"this worker keeps failing this function, so others are preferred: {self.error}"
+        return Refusal(RefusalCode.PASSED_OVER, message, retry_after_s=retry_after_s)
 
 
 def is_scope(host: str) -> bool:
     return host.startswith(KIND_PREFIX) and SCOPE_SEPARATOR in host
-
-
-def is_suspected(record: HostRecord) -> bool:
-    """Return whether a worker is suspected or blamed."""
-    return record.held_until is not None
-
-
-def _get_limit(record: HostRecord) -> int:
-    return MAX_FAILURES << min(record.quarantines, MAX_DOUBLINGS)
-
-
-def is_overdue(record: HostRecord, *, now: float) -> bool:
-    """Return whether a suspicion has gone without blame for longer than calls should wait."""
-    probes = record.reports[_get_limit(record) :]
-    return bool(probes) and not record.is_quarantined(now) and now - probes[0] >= MAX_HOLD_S
-
-
-def add_failure(record: HostRecord, *, why: str, is_probe: bool, now: float) -> HostRecord:
-    """Count a failure. The first probe is due at once, and one that fails delays the next."""
-    reports = (*record.reports[: _MAX_REPORTS - 1], now)
-    held_until = None
-    if is_probe:
-        held_until = now + min(max(now - reports[0], MIN_PROBE_INTERVAL_S), MAX_PROBE_INTERVAL_S)
-    elif len(reports) >= _get_limit(record):
-        held_until = now
-    return attrs.evolve(record, reports=reports, held_until=held_until, held_why=why)
-
-
-def clear_failures(record: HostRecord) -> HostRecord:
-    """Return the record of a worker that has returned a result. ``quarantines`` counts its false alarms."""
-    if record.quarantined_until is not None:
-        return CLEAN
-    false_alarms = record.quarantines
-    if is_suspected(record) and len(record.reports) < DOUBT_FACTOR * _get_limit(record):
-        false_alarms += 1
-    return HostRecord(quarantines=false_alarms)
-
-
-def await_new_failure(record: HostRecord, *, now: float) -> HostRecord:
-    """Keep a suspicion, but let only a later failure lead to blame."""
-    return attrs.evolve(record, reports=(now,) * len(record.reports), careful=True)
-
-
-def began_in_outage(record: HostRecord, *, granted_at: float) -> bool:
-    """Return whether a failed call was granted too early to be the new failure that blame requires."""
-    return record.careful and granted_at < record.reports[0]
-
-
-def may_be_outage(record: HostRecord, *, others_failed: bool, has_recovered: bool) -> bool:
-    """Return whether a shared outage could explain why another worker completed a call that this one failed.
-
-    Args:
-        record: the suspected worker's record.
-        others_failed: other workers, suspected or not, have recently failed calls too.
-        has_recovered: the worker that completed the call was failing too, when or after this one failed it.
-    """
-    if record.quarantined_until is not None:
-        return False
-    return has_recovered or (others_failed and not record.careful)
-
-
-def should_blame(record: HostRecord, *, failed_at: float, fails_elsewhere: bool) -> bool:
-    """Decide whether a worker is at fault, now that another has completed a call that it failed.
-
-    Args:
-        record: the worker's record.
-        failed_at: the time at which it failed that call.
-        fails_elsewhere: workers that are not suspected have recently failed calls too.
-    """
-    if not is_suspected(record) or failed_at < record.reports[0]:
-        return False
-    if record.careful and failed_at == record.reports[0]:  # see ``await_new_failure``
-        return False
-    if record.quarantined_until is not None or not fails_elsewhere:
-        return True
-    return len(record.reports) >= DOUBT_FACTOR * _get_limit(record)
-
-
-def blame(record: HostRecord, *, function: str, now: float) -> HostRecord:
-    """Start or extend a quarantine. It ends by itself if no other worker is left to confirm the fault.
-
-    Its reason completes a sentence that starts with the worker's name.
-    """
-    if record.is_quarantined(now):
-        return attrs.evolve(record, quarantined_until=now + QUARANTINE_S)
-    why = f"fails calls of {function}() that other workers complete: {record.held_why}"
-    quarantined = start_quarantine(record, for_s=QUARANTINE_S, by=None, why=why, now=now)
-    return attrs.evolve(quarantined, reports=record.reports)
-
-
-def check_suspected(
-    record: HostRecord, *, has_healthy_worker: bool, is_retry: bool, holds_call: bool, now: float
-) -> Refusal | None:
-    """Reject a suspected worker, unless a probe is due or the call has no better worker.
-
-    Args:
-        record: the worker's record.
-        has_healthy_worker: a worker that is neither suspected nor passed over could run the call, and is worth
-            waiting for.
-        is_retry: the call has run before. A probe could use up its last attempt.
-        holds_call: the worker already holds a call of this scope.
-        now: the ledger time in seconds.
-    """
-    is_blamed = record.is_quarantined(now)
-    if not (has_healthy_worker or is_blamed):
-        return None
-    if not (record.is_held(now) or holds_call or (is_retry and has_healthy_worker)):
-        return None
-    retry_after_s = max((record.held_until or now) - now, MIN_PROBE_INTERVAL_S)
-    if is_blamed:
-        return Refusal(RefusalCode.QUARANTINED, f"this worker {record.quarantined_why}", retry_after_s=retry_after_s)
-    message = f"this worker keeps failing this function, so others are preferred: {record.held_why}"
-    return Refusal(RefusalCode.PASSED_OVER, message, retry_after_s=retry_after_s)

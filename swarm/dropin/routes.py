@@ -70,6 +70,7 @@ class LocalPickledRoute(PickledRoute, LocalRoute):
 
 @attrs.frozen(kw_only=True)
 class SentPickledRoute(PickledRoute, SentRoute):
+    confirms_errors = True
     kind: str = CODE_KIND
     relay: OutputRelay
     own_modules: Collection[str]

@@ -54,12 +54,7 @@ class ErrorBuilder:
         reason = result.reason or result.status.value
         detail = escape_line(result.detail or "")
         if reason != Reason.EXECUTOR_ERROR:
-            error = TaskError(self.function, result.task, reason, detail)
-            if reason == Reason.SETUP_FAILED or (reason == Reason.CRASHED and not self.is_task):
-                error = _assemble(BrokenProcessPool, is_task=True, args=error.args, state=_list_state(error))
-            if report.error is not None:
-                error.__cause__ = self._rebuild(report.error)
-            return error
+            return self._build_failure(TaskError(self.function, result.task, reason, detail), report)
         name, message, frames = split_exception(detail)
         raised = report.error
         if raised is not None and not raised.members:
@@ -69,6 +64,16 @@ class ErrorBuilder:
             error = self._rebuild(raised, error)
         if self.is_task and not error.args:  # programs for 0.2.0 read args[0]
             object.__setattr__(error, "args", (str(error),))
+        return error
+
+    def _build_failure(self, error: TaskError, report: Report) -> TaskError:
+        reason = error.reason
+        if reason == Reason.SETUP_FAILED or (reason == Reason.CRASHED and not self.is_task):
+            error = _assemble(BrokenProcessPool, is_task=True, args=error.args, state=_list_state(error))
+        if reason == Reason.RUN_TOO_LONG and self.is_task:
+            error.add_note("To allow more time, use @swarm.task(timeout=SECONDS).")
+        if report.error is not None:
+            error.__cause__ = self._rebuild(report.error)
         return error
 
     def _read_message(self, raised: Raised) -> str:

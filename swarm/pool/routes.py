@@ -60,6 +60,8 @@ class Route:
     fatal_reasons: ClassVar[tuple[Reason, ...]] = ()
     #: Workers offer the function by kind and version, know only its annotated classes, and may be older than 0.3.0.
     is_offered: ClassVar[bool] = False
+    #: See ``Call``.
+    confirms_errors: ClassVar[bool] = False
 
     name: str
     kind: str = attrs.field(default=attrs.Factory(lambda route: name_kind(route.name), takes_self=True))

@@ -99,6 +99,7 @@ class TaskBuilder:
             signature=signature,
             code=route.code,
             max_per_worker=route.max_per_worker,
+            confirms_errors=route.confirms_errors,
             relays_output=route.relays_output,
             stamps=None if isinstance(route.stamps, ContentRef) else route.stamps,
             stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,

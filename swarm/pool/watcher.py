@@ -14,7 +14,7 @@ from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
 from swarm.pool.routes import Route
-from swarm.wire.workers import Stall
+from swarm.wire.workers import CALL_RETRIED, Stall
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -113,18 +113,21 @@ class Watcher:
 
     def _warn_of_faults(self, faults: Iterable[Stall]) -> None:
         for fault in faults:
-            if fault.message not in self._faults:
-                self._faults.add(fault.message)
+            subject = fault.hint if fault.code == CALL_RETRIED else fault.message
+            if subject not in self._faults:
+                self._faults.add(subject)
                 _log.warning("%s", escape_text(f"{fault.message}; {fault.hint}"))
 
     def _explain(self, call: PendingCall, why: Mapping[str, Any], stalls: Sequence[Stall]) -> str | None:
         """Explain why no worker takes a pending call. Return None if one will, or if a stall gives the reason."""
-        codes = {worker.get("refusal", {}).get("code") for worker in why.get("workers", ())}
+        refusals = [worker.get("refusal", {}) for worker in why.get("workers", ())]
+        codes = {refusal.get("code") for refusal in refusals}
         if not codes <= _LASTING:
             return None
         if not codes <= _MISSING:
             call.route.check_refusals(codes, why["message"])
-            if any(stall.message in why["message"] for stall in stalls):
+            causes = {(refusal.get("details") or {}).get("stall") for refusal in refusals}
+            if any(stall.code in causes or stall.code == why.get("outage") for stall in stalls):
                 return None
             return f"Calls of {call.route.name}() are waiting: {why['message']}."
         unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None

@@ -146,7 +146,7 @@ class JobView(Response, frozen=True):
     has_unverified_login: bool = False
     #: The number of ``failed`` tasks that were skipped because their page opts out of the job's purpose.
     opted_out: int = 0
-    #: The workers that fail calls of the job's functions which other workers complete. Omitted from lists.
+    #: The workers that fail calls which others complete, and failures that are not final yet. Omitted from lists.
     faults: tuple[Stall, ...] = ()
     #: True if it was cancelled or timed out while it was open, so its program may not have submitted every task.
     is_interrupted: bool = False

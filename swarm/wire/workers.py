@@ -21,6 +21,8 @@ AWAITING_FUNDING: Final = "awaiting_funding"
 UNPAID: Final = "unpaid"
 #: The code of a worker that fails calls which other workers complete, and of its alert.
 FUNCTION_FAILS: Final = "worker_fails_function"
+#: The code of a failure that is not final yet. Its hint is the same for all calls of a function.
+CALL_RETRIED: Final = "call_retried"
 
 #: Names and stalls are shown in terminals, so control characters are excluded.
 WorkerName = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,64}$(?!\n)")]

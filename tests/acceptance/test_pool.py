@@ -298,7 +298,9 @@ def test_other_failures_are_named(pool):
         pool.submit(function) for function in (tasks.make_object, tasks.overrun, tasks.crash)
     )
     assert "['items'] has the unsupported type object" in str(failure(unsupported))
-    assert failure(overrun).reason == "run_too_long"
+    error = failure(overrun)
+    assert error.reason == "run_too_long"
+    assert "timeout=" in error.__notes__[0]
     assert failure(crash).reason == "crashed"
     assert result(pool.submit(tasks.square, 2)) == 4
 

@@ -4,13 +4,15 @@ from collections import Counter
 
 import pytest
 
-from rendezvous.policy.faults import MAX_FAILURES, MAX_HOLD_S, MAX_PROBE_INTERVAL_S
+from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
 from tests.simulation.lab import open_lab
 from tests.simulation.scenarios import new_database
 
 DEFAULT = {"max_attempts": 3, "spec": {}}
 TWO_ATTEMPTS = {"max_attempts": 2, "spec": {"retries_errors": True}}
-both_settings = pytest.mark.parametrize("options", [DEFAULT, TWO_ATTEMPTS], ids=["default", "two attempts"])
+DROP_IN = {"max_attempts": 3, "spec": {"confirms_errors": True}}
+SETTINGS = {"default": DEFAULT, "two attempts": TWO_ATTEMPTS, "drop-in": DROP_IN}
+all_settings = pytest.mark.parametrize("options", SETTINGS.values(), ids=SETTINGS)
 
 
 @pytest.fixture
@@ -42,7 +44,7 @@ def call_raising(lab, job, count, options, *, chance=1.0, seconds=1.0):
     return lab.call(job, [seconds] * count, max_attempts=options["max_attempts"], spec=spec)
 
 
-@both_settings
+@all_settings
 @pytest.mark.parametrize(("workers", "processes"), [(4, 1), (2, 8)])
 def test_broken_worker_is_blamed_and_returns_once_repaired(database, options, workers, processes):
     with open_lab(database, workers=workers, processes=processes) as lab:
@@ -56,7 +58,8 @@ def test_broken_worker_is_blamed_and_returns_once_repaired(database, options, wo
         failed = MAX_FAILURES if options is DEFAULT else 0
         assert count_statuses(lab, tasks) == Counter(completed=100 - failed, failed=failed)
         assert len(broken.runs) == len(set(broken.runs)) < 25
-        assert list_blamed(lab) == [f"{broken.ref.address}:{broken.ref.instance} from fn.one/alice"]
+        scope = "fn.one:alice/1/alice" if options is DROP_IN else "fn.one/alice"
+        assert list_blamed(lab) == [f"{broken.ref.address}:{broken.ref.instance} from {scope}"]
 
         broken.is_broken = False
         lab.run(MAX_PROBE_INTERVAL_S)
@@ -64,21 +67,21 @@ def test_broken_worker_is_blamed_and_returns_once_repaired(database, options, wo
         lab.call("alice/2", [1.0] * 100, **options)
         lab.run(45.0)
         assert len(broken.runs) > 0.7 * 100 / workers
-        assert not lab.world.reader.quarantines(now=lab.world.now)
+        assert not lab.world.reader.job_faults("alice/2", kind=None, now=lab.world.now)
 
 
-@both_settings
+@all_settings
 @pytest.mark.parametrize("bad", [range(0, 100, 20), range(40, 45)], ids=["spread", "in a row"])
 def test_bad_inputs_blame_nobody(lab, options, bad):
     tasks = [call_raising(lab, "alice/1", 1, options, chance=index in bad)[0] for index in range(100)]
     lab.run(40.0)
     assert count_statuses(lab, tasks) == {"completed": 95, "failed": 5}
     runs = count_runs(lab)
-    assert {runs[tasks[index]] for index in bad} == {1 if options is DEFAULT else 2}
+    assert {runs[tasks[index]] for index in bad if index} == {2 if options is TWO_ATTEMPTS else 1}
     assert not list_blamed(lab)
 
 
-@both_settings
+@all_settings
 @pytest.mark.parametrize(("workers", "calls"), [(1, 20), (2, 10), (4, 200)])
 def test_function_that_fails_everywhere_fails_promptly(database, options, workers, calls):
     with open_lab(database, workers=workers, processes=1) as lab:
@@ -93,14 +96,16 @@ def test_function_that_fails_everywhere_fails_promptly(database, options, worker
         assert count_statuses(lab, fixed) == {"completed": len(fixed)}
 
 
-def test_function_that_fails_everywhere_does_not_wait_for_a_long_call(database):
+@all_settings
+def test_calls_wait_for_a_healthy_worker_that_runs_a_long_call(database, options):
     with open_lab(database, workers=2, processes=1) as lab:
-        lab.call("bob/1", [3600.0])
+        lab.call("bob/1", [300.0])
         lab.run(5.0)
-        tasks = call_raising(lab, "alice/1", 30, DEFAULT)
-        lab.run(MAX_HOLD_S + 30.0)
-        assert count_statuses(lab, tasks) == {"failed": 30}
-        assert not list_blamed(lab)
+        next(worker for worker in lab.workers.values() if not worker.runs).is_broken = True
+        tasks = lab.call("alice/1", [1.0] * 30, **options)
+        lab.run(350.0)
+        failed = MAX_FAILURES if options is DEFAULT else 0
+        assert count_statuses(lab, tasks) == Counter(completed=30 - failed, failed=failed)
 
 
 def test_function_that_fails_at_random_blames_nobody_and_keeps_its_workers(lab):

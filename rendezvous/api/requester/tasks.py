@@ -10,19 +10,21 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from rendezvous.alerts.funding import await_funding, uncovered_tasks
-from rendezvous.api.faults import find_job_faults
+from rendezvous.api.faults import find_job_faults, find_retries
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
 from rendezvous.errors import job_not_found, task_not_found
+from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
 from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, NOT_TRUSTED, OTHER_SENDERS
+from rendezvous.policy.families import choose_rules
 from rendezvous.policy.pauses import check_paused, pauses_of
 from swarm.content.calls import CODE_KIND
 from swarm.formatting.counts import number_of
@@ -75,6 +77,8 @@ class WhyView(Response, frozen=True):
     message: str
     live_workers: int
     workers: tuple[WorkerWhy, ...] = ()
+    #: The code of the root's outage, if that is the reason.
+    outage: str | None = None
 
 
 class TaskIds(Request, frozen=True):
@@ -178,12 +182,11 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     view, refusals, paused, active = result
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
     holder = workers.get(WorkerRef(view.assignee or "", view.instance or ""))
-    if view.status not in TERMINAL and (outages := find_outages(server)):
+    outages = () if view.status in TERMINAL else find_outages(server)
+    if outages:
         message = f"{outages[0].message}; {outages[0].hint}"
     elif view.status == Status.ACTIVE:
-        message = f"the task is running on {holder.name if holder else view.assignee}"
-        if holder is not None and (stall := holder.stall) is not None and not stall.is_planned:
-            message += f", which is stalled: {stall.message}; {stall.hint}"
+        message = _describe_holder(view, holder)
     else:
         eligible = [ref for ref, refusal in refusals if refusal is None]
         message = _explain(
@@ -200,6 +203,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         status=view.status,
         message=message + await _describe_faults(server, view),
         live_workers=len(live),
+        outage=outages[0].code if outages else None,
         workers=tuple(
             WorkerWhy(
                 worker=ref.address,
@@ -212,9 +216,18 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     )
 
 
+def _describe_holder(view: TaskView, holder: Worker | None) -> str:
+    message = f"the task is running on {holder.name if holder else view.assignee}"
+    if holder is None and choose_rules(view.kind, view.urls).survives_outages:
+        return f"{message}, which is offline; to move the call now, run: swarm retry {view.id}"
+    if holder is not None and (stall := holder.stall) is not None and not stall.is_planned:
+        return f"{message}, which is stalled: {stall.message}; {stall.hint}"
+    return message
+
+
 async def _describe_faults(server: ApiServer, view: TaskView) -> str:
     """Return the clauses that name the workers which are blamed for a call's function."""
-    if view.urls or view.status == Status.COMPLETED:
+    if view.status == Status.COMPLETED:
         return ""
     return "".join(f"; {fault.message}" for fault in await find_job_faults(server, view.job, kind=view.kind))
 
@@ -312,7 +325,7 @@ def _describe_missing_worker(view: TaskView, refusals: list[Refusal | None]) -> 
 
 def _find_shortest_block(view: TaskView, refusals: list[Refusal | None]) -> Refusal | None:
     """Return the cool-off or quarantine that ends first, unless a call only waits for a busy worker."""
-    if not view.urls and any(entry and entry.code in _BUSY for entry in refusals):
+    if choose_rules(view.kind, view.urls).takes_turns and any(entry and entry.code in _BUSY for entry in refusals):
         return None
     blocks = [entry for entry in refusals if entry and entry.code in (RefusalCode.COOLING_OFF, RefusalCode.QUARANTINED)]
     return min(blocks, key=lambda block: block.retry_after_s or 0.0, default=None)
@@ -346,7 +359,7 @@ async def cancel_tasks(server: ApiServer, call: Posted[TaskIds]) -> TasksChanged
 
 
 async def replay_task(server: ApiServer, call: Call) -> Outcome | Refusal:
-    """Requeue a failed task."""
+    """Requeue a failed task, or a call whose worker is offline."""
     return await _change_task(server, call, Replay)
 
 
@@ -370,7 +383,8 @@ async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     if isinstance(view, Refusal):
         return view
     stalls = await find_job_stalls(server, view)
-    return msgspec.structs.replace(view, stalls=stalls, faults=await find_job_faults(server, view.id))
+    faults = await find_job_faults(server, view.id) + await find_retries(server, view.id)
+    return msgspec.structs.replace(view, stalls=stalls, faults=faults)
 
 
 async def cost(server: ApiServer, call: Call) -> JobCost | Refusal:
@@ -476,7 +490,7 @@ async def cancel_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
 
 
 async def replay_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
-    """Requeue a job's failed tasks."""
+    """Requeue a job's failed tasks, and its calls whose workers are offline."""
     return await _change_job(server, call, Replay)
 
 

@@ -165,7 +165,7 @@ def encode_requirements(requirements: Requirements) -> str:
     key: dict[str, Any] = {"kind": requirements.kind, "tier": requirements.tier}
     if requires:
         key["requires"] = requires
-    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker"):
+    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker", "function"):
         if (value := getattr(requirements, name)) is not None:
             key[name] = value
     if requirements.passed_over:
@@ -174,11 +174,9 @@ def encode_requirements(requirements: Requirements) -> str:
         key["resources"] = msgspec.to_builtins(requirements.resources)
     if requirements.from_quarantine:
         key["careful"] = True
-    for name in ("suspect", "parked", "disputed", "pays_vouchers"):
+    for name in ("suspect", "parked", "disputed", "pays_vouchers", "prepaid", "confirms_errors"):
         if getattr(requirements, name):
             key[name] = True
-    if requirements.prepaid:
-        key["prepaid"] = True
     if requirements.declined_by:
         key["declined_by"] = sorted(requirements.declined_by)
     for name in ("pays_below_wei", "collateral_wei"):
@@ -200,6 +198,8 @@ def decode_requirements(key: str) -> Requirements:
         passed_over=frozenset(values.get("passed_over", ())),
         resources=read_resources(values),
         max_per_worker=values.get("max_per_worker"),
+        function=values.get("function"),
+        confirms_errors=values.get("confirms_errors", False),
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),

@@ -15,14 +15,20 @@ from rendezvous.ledger.models.admin_ops import (
     VersionRate,
 )
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.rows import decode_requirements
+from rendezvous.ledger.models.rows import decode_losses, decode_requirements
 from rendezvous.ledger.state.rules import CODE_SENDERS, context_of
 from rendezvous.policy.affinity import state_of
+from rendezvous.policy.eligibility import Requirements
+from swarm.content.calls import KIND_PREFIX
 from swarm.model import Address, JobId
 from swarm.wire import MAX_INT
 from swarm.wire.tasks import NO_HOST
 
 __all__ = ["RuleReader"]
+
+#: The retries that a pool has asked for are reported only if they wait for this long.
+_QUIET_RETRY_S = 30.0
+_WORKER = "SELECT address, instance FROM workers WHERE n = :n"
 
 
 def _view_quarantine(row: Any, *, now: float) -> QuarantineView:
@@ -87,14 +93,35 @@ class RuleReader(Reader):
         )
         return [_view_quarantine(row, now=now) for row in rows]
 
-    def job_faults(self, job: JobId, *, kind: str | None, now: float) -> list[QuarantineView]:
-        """Return the quarantines of the workers that are blamed for a job's functions, or for one of them."""
+    def _read_queues(self, job: JobId) -> dict[int, Requirements]:
         sql = """
-            SELECT demands.key FROM lanes JOIN demands ON demands.n = lanes.demand
+            SELECT lanes.n, demands.key FROM lanes JOIN demands ON demands.n = lanes.demand
             WHERE lanes.host = (SELECT n FROM hosts WHERE host = :no_host)
                 AND lanes.job = (SELECT n FROM jobs WHERE id = :job)
         """
-        queues = [decode_requirements(row.key) for row in self._database.rows(sql, no_host=NO_HOST, job=job)]
+        return {row.n: decode_requirements(row.key) for row in self._database.rows(sql, no_host=NO_HOST, job=job)}
+
+    def list_retries(self, job: JobId, *, now: float) -> dict[str, tuple[WorkerRef, str]]:
+        """Return the worker and the error of a call that is being confirmed or has a delayed retry, by function."""
+        sql = """
+            SELECT lost, detail FROM lanes JOIN tasks ON tasks.seq = lanes.head_seq WHERE lanes.n = :lane
+            UNION ALL SELECT lost, detail FROM tasks WHERE status = 'active' AND lane = :confirmed_lane
+        """
+        retries = {}
+        for lane, queue in self._read_queues(job).items():
+            if not (queue.fault_scope and queue.passed_over):
+                continue
+            for row in self._database.rows(sql, lane=lane, confirmed_lane=lane if queue.confirms_errors else 0):
+                failures = [loss for loss in decode_losses(row.lost) if loss.is_failure]
+                if row.detail and failures and (queue.confirms_errors or now - failures[-1].at >= _QUIET_RETRY_S):
+                    (worker,) = self._database.rows(_WORKER, n=failures[-1].worker)
+                    function = queue.function or queue.kind.removeprefix(KIND_PREFIX)
+                    retries[function] = WorkerRef(worker.address, worker.instance), row.detail
+        return retries
+
+    def job_faults(self, job: JobId, *, kind: str | None, now: float) -> list[QuarantineView]:
+        """Return the quarantines of the workers that are blamed for a job's functions, or for one of them."""
+        queues = self._read_queues(job).values()
         scopes = {queue.fault_scope for queue in queues if queue.fault_scope and kind in (None, queue.kind)}
         sql = """
             SELECT workers.address, workers.instance, hosts.host, records.quarantined_until, records.quarantined_by,

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from cachetools import LRUCache
+
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.policy.order import Shares
@@ -22,6 +24,8 @@ __all__ = ["LIVE_S", "LiveWorkers"]
 LIVE_S: Final = 30.0
 #: The maximum number of version combinations counted between two sweeps.
 MAX_TALLIES: Final = 1_000
+#: Forgetting a proven worker costs only the confirmation of an exception.
+_MAX_PROVEN: Final = 50_000
 
 
 def _declines(facts: WorkerFacts, host: str | None) -> bool:
@@ -40,6 +44,8 @@ class LiveWorkers:
         self.room_keepers: Final = RoomKeepers()
         #: Each worker's accepted results since its budget last changed or the root started.
         self.accepted: Final[dict[int, int]] = {}
+        #: The (job, fault scope, worker) of recent results.
+        self.proven: Final[LRUCache[tuple[int, str, int], bool]] = LRUCache(_MAX_PROVEN)
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
         #: sweep are lost on exit.
         self.tally: dict[tuple[str, str, str], list[int]] = {}
@@ -96,6 +102,9 @@ class LiveWorkers:
                     continue
                 counts = self.tally[key] = [0, 0]
             counts[0 if done else 1] += 1
+
+    def is_live(self, worker: WorkerRef | None, *, now: float) -> bool:
+        return worker in self._last_polls and now - self._last_polls[worker][1] <= LIVE_S
 
     def eligible(self, requirements: Requirements, *, now: float) -> list[WorkerRef]:
         """Return the live workers that meet the requirements."""

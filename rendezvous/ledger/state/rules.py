@@ -21,7 +21,7 @@ from rendezvous.policy.affinity import Context, ContextKind, ProfileState, add_c
 from rendezvous.policy.budget import MAX_BUDGET
 from rendezvous.policy.egress import Flag
 from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
-from rendezvous.policy.faults import is_scope
+from rendezvous.policy.faults import SCOPE_SEPARATOR, is_scope
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
 from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
 from swarm.content.calls import CODE_KIND
@@ -58,15 +58,18 @@ APPROVALS: Final = Sql("SELECT name, version FROM approvals")
 REVOCATION: Final = Sql("SELECT who, why FROM revocations WHERE owner = :owner")
 TRUSTED: Final = Sql("SELECT address FROM trusted_invites WHERE address IS NOT NULL")
 CODE_SENDERS: Final = Sql("SELECT owner FROM code_senders")
+#: Each job of a drop-in can leave records of failed calls, so only those in force are read.
 RECORDS: Final = Sql("""
     SELECT hosts.host, worker, records.host, records.held_until, records.held_why, prefix, reports, careful, changed_at,
            quarantined_until, quarantined_by, quarantined_why, quarantines
     FROM records JOIN hosts ON hosts.n = records.host WHERE worker = :worker
+        AND (hosts.host NOT LIKE :scope OR records.held_until > :now OR quarantined_until > :now)
 """)
-SUSPECTED: Final = Sql("""
-    SELECT address, instance, coalesce(quarantined_until, 0) FROM hosts
-    JOIN records ON records.host = hosts.n JOIN workers ON workers.n = records.worker
-    WHERE hosts.host = :scope AND records.held_until IS NOT NULL
+_FAULT_RECORDS: Final = Sql("""
+    SELECT address, instance, worker, records.host, records.held_until, records.held_why, records.prefix, reports,
+           careful, changed_at, quarantined_until, quarantined_by, quarantined_why, quarantines
+    FROM hosts JOIN records ON records.host = hosts.n JOIN workers ON workers.n = records.worker
+    WHERE hosts.host = :scope
 """)
 QUARANTINED_EVERYWHERE: Final = Sql("""
     SELECT address, instance FROM records JOIN workers ON workers.n = records.worker
@@ -148,9 +151,9 @@ class RuleCache:
         self._tx: Final = tx
         self._records: Final[dict[int, dict[int, HostRecord]]] = {}
         self._quarantined_by_kind: Final[dict[str, set[WorkerRef]]] = {}
-        #: The host number of each scope in those records, and the suspected workers by scope (``policy.faults``).
+        #: The host number of each scope in those records, and all workers' records by scope (``policy.faults``).
         self._scopes: Final[dict[str, int]] = {}
-        self._suspected: Final[dict[str, dict[WorkerRef, bool]]] = {}
+        self._faults: Final[dict[str, dict[int, tuple[WorkerRef, HostRecord]]]] = {}
         self._flags: Final[dict[str, dict[int, Flag]]] = {}
         self._contexts: Final[dict[tuple[ContextKind, str], Context | None]] = {}
 
@@ -217,7 +220,8 @@ class RuleCache:
             return {}
         if worker not in self._records:
             records = self._records[worker] = {}
-            for name, *columns in self._tx.db.rows(RECORDS, worker=worker):
+            rows = self._tx.db.rows(RECORDS, worker=worker, scope=f"%{SCOPE_SEPARATOR}%", now=self._tx.now)
+            for name, *columns in rows:
                 records[columns[1]] = record_of(columns)
                 if is_scope(name):
                     self._scopes[name] = columns[1]
@@ -230,10 +234,7 @@ class RuleCache:
 
     def fault_record(self, worker: int, requirements: Requirements) -> HostRecord:
         """Return a worker's record of failed calls with these requirements."""
-        if requirements.fault_scope is None:
-            return CLEAN
-        records = self.records(worker)
-        return records.get(self._scopes.get(requirements.fault_scope, 0), CLEAN)
+        return self._load_faults(requirements.fault_scope).get(worker, (None, CLEAN))[1]
 
     def save_fault_record(self, worker: int, host: int, scope: str, record: HostRecord) -> None:
         self._scopes[scope] = host
@@ -241,13 +242,16 @@ class RuleCache:
 
     def list_suspected(self, requirements: Requirements) -> Mapping[WorkerRef, bool]:
         """Return the workers that keep failing such calls, and whether each is blamed."""
-        tx, scope = self._tx, requirements.fault_scope
-        if scope is None or not tx.counter(RECORD):
+        records = self._load_faults(requirements.fault_scope).values()
+        return {ref: record.is_quarantined(self._tx.now) for ref, record in records if record.held_until is not None}
+
+    def _load_faults(self, scope: str | None) -> Mapping[int, tuple[WorkerRef, HostRecord]]:
+        if scope is None or not self._tx.counter(RECORD):
             return {}
-        if scope not in self._suspected:
-            rows = tx.db.rows(SUSPECTED, scope=scope)
-            self._suspected[scope] = {WorkerRef(address, instance): until > tx.now for address, instance, until in rows}
-        return self._suspected[scope]
+        if scope not in self._faults:
+            rows = self._tx.db.rows(_FAULT_RECORDS, scope=scope)
+            self._faults[scope] = {row[0]: (WorkerRef(address, name), record_of(row)) for address, name, *row in rows}
+        return self._faults[scope]
 
     def record(self, worker: int, host: int) -> HostRecord:
         """Return the record that applies to a worker on a host, taking a quarantine on all hosts into account."""
@@ -288,7 +292,7 @@ class RuleCache:
             tx.next(RECORD)
         self._records[worker] = current | {host: record}
         self._quarantined_by_kind.clear()
-        self._suspected.clear()
+        self._faults.clear()
         values = attrs.asdict(record) | {
             "worker": worker,
             "host": host,

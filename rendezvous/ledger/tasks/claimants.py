@@ -20,7 +20,7 @@ from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
-from rendezvous.ledger.tasks.faults import check_faults, has_other_worker, has_stopped_waiting, is_suspected
+from rendezvous.ledger.tasks.faults import check_faults, has_other_worker, is_suspected
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.policy.claim_limits import check_calls, is_host_full
@@ -245,8 +245,7 @@ class Claimants:
             rules=tx.rule_cache.rules,
             job=job,
             contexts=tx.rule_cache.contexts(requirements),
-            has_other_worker=poll.worker.n in requirements.passed_over
-            and self._has_other_worker(poll, requirements, host),
+            has_other_worker=poll.worker.n in requirements.passed_over and self._has_other_worker(requirements, host),
             has_cleaner_worker=requirements.from_quarantine
             and host is not None
             and self._has_cleaner_worker(poll, requirements, host.n),
@@ -268,11 +267,11 @@ class Claimants:
             return False
         return bool(self._holders.get((host, poll.op.facts.prefix), set()) - {poll.worker.n})
 
-    def _has_other_worker(self, poll: PollState, requirements: Requirements, host: HostState | None) -> bool:
+    def _has_other_worker(self, requirements: Requirements, host: HostState | None) -> bool:
         """Return whether a live worker that is neither passed over nor banned meets the requirements."""
         tx = self._tx
         if requirements.fault_scope is not None:
-            return has_other_worker(tx, requirements) and not has_stopped_waiting(tx, poll.worker.n, requirements)
+            return has_other_worker(tx, requirements)
         tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
         excluded = tried | tx.rule_cache.list_excluded(requirements)
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)

@@ -14,14 +14,7 @@ from rendezvous.ledger.models.rows import Loss, TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
-from rendezvous.policy.retry import (
-    MAX_NEW_SUSPECTS,
-    PASSED_OVER_S,
-    UNREACHABLE_REASONS,
-    counts_restart,
-    is_suspect,
-    retry_delay_s,
-)
+from rendezvous.policy.retry import MAX_NEW_SUSPECTS, PASSED_OVER_S, UNREACHABLE_REASONS, counts_restart, is_suspect
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
@@ -68,17 +61,17 @@ def fail(
     row.attempts += 1
     row.reason, row.detail = reason, detail or None
     row.lease_until = None
-    delay_s = retry_delay_s(
+    if row.requirements.confirms_errors and reason == Reason.EXECUTOR_ERROR:  # it is repeated only to confirm it
+        retry_hint = False
+    delay_s = row.requirements.rules.plan_retry(
         Reason.WORKER_LOST if force_retry else reason,
-        retry_hint=retry_hint,
+        retry_hint=None if force_retry else retry_hint,
         attempts=row.attempts,
         max_attempts=row.max_attempts,
         rules=tx.settings.retry,
         rng=tx.rng,
         is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
-        is_call=row.requirements.rules.chooses_retries and not force_retry,
-        has_urls=row.requirements.rules.depends_on_site,
     )
     if delay_s is None:
         tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)

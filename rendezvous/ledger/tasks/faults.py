@@ -8,17 +8,18 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem
-from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, decode_requirements, task_body
+from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, task_body
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY
-from rendezvous.policy import faults
 from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.faults import MAX_PROBE_INTERVAL_S, Event, FaultRecord
 from rendezvous.policy.hours import check_hours
-from rendezvous.policy.quarantine import WINDOW_S, HostRecord
+from rendezvous.policy.quarantine import QUARANTINE_S, WINDOW_S
 from rendezvous.policy.versions import check_approved
+from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.model import Actor, Reason, Refusal
 from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line
 
@@ -26,12 +27,7 @@ __all__: list[str] = []
 
 #: A worker has a record only if it has failed a call. The record also changes with its next result.
 _OTHER_FAILURES: Final = Sql("""
-    SELECT worker, changed_at, held_until FROM records WHERE host = :host AND worker <> :worker AND changed_at > :since
-""")
-_HELD_REQUIREMENTS: Final = Sql("""
-    SELECT DISTINCT demands.key FROM json_each(:workers) AS j
-    JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active'
-    JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
+    SELECT held_until FROM records WHERE host = :host AND worker <> :worker AND changed_at > :since
 """)
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _MAX_NAME_LENGTH: Final = 200
@@ -52,118 +48,119 @@ def has_other_worker(tx: Transaction, requirements: Requirements, *, exclude: Se
     )
 
 
-def has_stopped_waiting(tx: Transaction, worker: int, requirements: Requirements) -> bool:
-    """Return whether calls are no longer kept from a suspected worker, because no other worker is trying them."""
-    if not faults.is_overdue(tx.rule_cache.fault_record(worker, requirements), now=tx.now):
-        return False
-    suspected = tx.rule_cache.list_suspected(requirements)
-    healthy = tx.workers([ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref not in suspected])
-    held = tx.db.rows(_HELD_REQUIREMENTS, workers=[other.n for other in healthy])
-    return all(decode_requirements(key).fault_scope != requirements.fault_scope for (key,) in held)
-
-
-def _has_healthy_worker(tx: Transaction, worker: int, requirements: Requirements) -> bool:
-    """Return whether a suspected worker should leave a call to a worker that is not suspected."""
-    if has_stopped_waiting(tx, worker, requirements):
-        return False
+def _has_healthy_worker(tx: Transaction, requirements: Requirements) -> bool:
     return has_other_worker(tx, requirements, exclude=tx.rule_cache.list_suspected(requirements).keys())
+
+
+def _get_record(tx: Transaction, worker: int, requirements: Requirements) -> FaultRecord:
+    return FaultRecord.decode(tx.rule_cache.fault_record(worker, requirements), now=tx.now)
 
 
 def is_suspected(tx: Transaction, worker: int, requirements: Requirements) -> bool:
     """Return whether a worker is suspected or blamed for calls with these requirements."""
-    return faults.is_suspected(tx.rule_cache.fault_record(worker, requirements))
+    return _get_record(tx, worker, requirements).is_probed
 
 
 def check_faults(tx: Transaction, worker: int, requirements: Requirements, *, held_scopes: Set[str]) -> Refusal | None:
-    """Reject a worker that keeps failing such calls. ``held_scopes`` are those of the calls that it holds."""
-    scope = requirements.fault_scope
-    if scope is None or not is_suspected(tx, worker, requirements):
+    """Reject a suspected worker, unless a probe is due or the call has no better worker."""
+    record = _get_record(tx, worker, requirements)
+    if not record.is_probed:
         return None
-    return faults.check_suspected(
-        tx.rule_cache.fault_record(worker, requirements),
-        has_healthy_worker=_has_healthy_worker(tx, worker, requirements),
-        is_retry=bool(requirements.passed_over),
-        holds_call=scope in held_scopes,
-        now=tx.now,
-    )
+    is_due = record.probe_at <= tx.now and requirements.fault_scope not in held_scopes
+    if _has_healthy_worker(tx, requirements):
+        is_allowed = is_due and not requirements.passed_over  # a probe could use up a retry's last attempt
+    else:
+        is_allowed = is_due or not record.is_blamed
+    return None if is_allowed else record.refuse(now=tx.now)
 
 
 def record_failure(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem) -> bool:
-    """Keep a failed call from its worker, and count the failure against that worker.
-
-    A failed probe is requeued at once, even after an exception that would be final. It uses an attempt unless the
-    worker has been blamed.
-
-    Returns:
-        True if the call has been requeued.
-    """
-    requirements = row.requirements
-    scope = requirements.fault_scope
-    is_call_at_fault = _is_call_at_fault(tx, worker, row)
+    """Count a call's failure against its worker. If that is in doubt, requeue the call and return True."""
+    scope = row.requirements.fault_scope
+    earlier = {failure.worker for failure in row.failures()}
     row.add_loss(Loss(worker.n, tx.now, is_failure=True))
     if scope is None:
         return False
-    tx.hosts.place(row, passed_over=requirements.passed_over | {worker.n})
-    record = tx.rule_cache.fault_record(worker.n, requirements)
-    if faults.began_in_outage(record, granted_at=row.granted_at or tx.now):
-        record = faults.await_new_failure(record, now=tx.now)
+    tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker.n})
+    is_proven = (row.job, scope, worker.n) in tx.fleet.proven
+    record = _get_record(tx, worker.n, row.requirements)
+    is_call_at_fault = worker.n in earlier or not all(is_suspected(tx, other, row.requirements) for other in earlier)
+    is_probe = _count_failure(tx, record, row, item, is_proven=is_proven, is_call_at_fault=is_call_at_fault)
+    if record.failures:
         _save(tx, worker.n, scope, record)
-    is_blamed = record.is_quarantined(tx.now)
-    if is_call_at_fault and not is_blamed:
-        return False
-    why = item.detail if item.reason == Reason.EXECUTOR_ERROR else f"{item.reason}: {item.detail}"
-    is_probe = is_blamed or (faults.is_suspected(record) and _has_healthy_worker(tx, worker.n, row.requirements))
-    _save(tx, worker.n, scope, faults.add_failure(record, why=why, is_probe=is_probe, now=tx.now))
-    if not is_blamed:
-        if not is_probe or row.attempts + 1 >= row.max_attempts:
+    is_free = record.is_blamed or (worker.n not in earlier and _move_to_room(tx, worker, row, item))
+    if not is_free:
+        if row.attempts + 1 >= row.max_attempts or not (is_probe or _needs_confirmation(tx, row, item, is_proven)):
             return False
         row.attempts += 1
-    release_task(tx, row, Actor.LEDGER, reason=item.reason, detail=f"its worker keeps failing this function: {why}")
+        row.reason, row.detail = item.reason, item.detail
+    release_task(tx, row, Actor.LEDGER, reason=item.reason, detail=item.detail)
     return True
 
 
-def _is_call_at_fault(tx: Transaction, worker: WorkerRow, row: TaskRow) -> bool:
-    """Return whether a call has failed before, other than on another worker that is suspected."""
-    return any(
-        failure.worker == worker.n or not is_suspected(tx, failure.worker, row.requirements)
-        for failure in row.failures()
-    )
+def _count_failure(
+    tx: Transaction, record: FaultRecord, row: TaskRow, item: FailedItem, *, is_proven: bool, is_call_at_fault: bool
+) -> bool:
+    """Update a worker's record, and return whether the call was a probe."""
+    lacks_room = item.reason == INPUT_TOO_LARGE and not is_proven  # a job's calls usually share their large inputs
+    if is_call_at_fault and not (record.is_blamed or lacks_room):
+        return False
+    is_probe = record.is_blamed or (record.is_probed and _has_healthy_worker(tx, row.requirements))
+    error = item.detail if item.reason == Reason.EXECUTOR_ERROR else f"{item.reason}: {item.detail}"
+    record.add_failure(error, granted_at=row.granted_at or tx.now, is_probe=is_probe, is_proven=is_proven, now=tx.now)
+    if lacks_room:
+        record.apply(Event.STREAK)
+        # Only a drop-in's scope ends with its job. The next job of a pool may have smaller inputs.
+        record.probe_at = tx.now + (QUARANTINE_S if row.requirements.confirms_errors else MAX_PROBE_INTERVAL_S)
+    return is_probe
+
+
+def _move_to_room(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem) -> bool:
+    """Route a drop-in's call whose inputs did not fit to another worker, and return whether there is one."""
+    if not row.requirements.confirms_errors or item.reason != INPUT_TOO_LARGE:
+        return False
+    if row.reason == Reason.EXECUTOR_ERROR and not has_other_worker(tx, row.requirements):
+        tx.hosts.place(row, passed_over=frozenset({worker.n}))  # the caller must get that exception, not this error
+    return has_other_worker(tx, row.requirements)
+
+
+def _needs_confirmation(tx: Transaction, row: TaskRow, item: FailedItem, is_proven: bool) -> bool:
+    if is_proven or not row.requirements.confirms_errors or item.reason != Reason.EXECUTOR_ERROR:
+        return False
+    return item.detail != row.detail and has_other_worker(tx, row.requirements)
 
 
 def record_result(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
     """Clear the record of a worker that has returned a result."""
     scope = row.requirements.fault_scope
-    record = tx.rule_cache.fault_record(worker.n, row.requirements)
-    if scope is None or not record.reports:
+    if scope is None:
         return
-    _save(tx, worker.n, scope, faults.clear_failures(record))
-    if record.is_quarantined(tx.now):
+    tx.fleet.proven[row.job, scope, worker.n] = True
+    record = _get_record(tx, worker.n, row.requirements)
+    if record.is_blamed:
         _log(tx, "quarantine_lifted", worker.ref, scope, why="it returned a result")
+    if record.failures:
+        record.apply(Event.RESULT)
+        _save(tx, worker.n, scope, FaultRecord(state=record.state))
 
 
 def blame_failed_workers(tx: Transaction, row: TaskRow) -> None:
-    """Quarantine the suspected workers that failed a call which has now been completed."""
+    """Judge the suspected workers that failed a call which has now been completed."""
     scope = row.requirements.fault_scope
-    if scope is None:
-        return
     for failure in row.failures():
-        record = tx.rule_cache.fault_record(failure.worker, row.requirements)
-        if not faults.is_suspected(record):
+        record = _get_record(tx, failure.worker, row.requirements)
+        if scope is None or not record.is_probed:
             continue
+        was_blamed = record.is_blamed
         host = tx.hosts.named(scope).n
         others = tx.db.rows(_OTHER_FAILURES, host=host, worker=failure.worker, since=tx.now - WINDOW_S)
-        has_recovered = any(worker == row.worker and changed_at >= failure.at for worker, changed_at, _ in others)
-        if faults.may_be_outage(record, others_failed=bool(others), has_recovered=has_recovered):
-            _save(tx, failure.worker, scope, faults.await_new_failure(record, now=tx.now))
+        if not record.is_in_streak(failure.at, is_flaky=any(probe_at is None for (probe_at,) in others)):
             continue
-        fails_elsewhere = any(held_until is None for _, _, held_until in others)
-        if not faults.should_blame(record, failed_at=failure.at, fails_elsewhere=fails_elsewhere):
-            continue
-        blamed = faults.blame(record, function=_read_function(tx, row), now=tx.now)
-        _save(tx, failure.worker, scope, blamed)
-        if not record.is_quarantined(tx.now):
+        record.contradict(_read_function(tx, row), have_others_failed=bool(others), now=tx.now)
+        _save(tx, failure.worker, scope, record)
+        if record.is_blamed and not was_blamed:
             tx.next(QUARANTINE)
-            _log(tx, "quarantined", tx.worker_by_number(failure.worker).ref, scope, why=blamed.quarantined_why or "")
+            _log(tx, "quarantined", tx.worker_by_number(failure.worker).ref, scope, why=record.blame or "")
 
 
 def _read_function(tx: Transaction, row: TaskRow) -> str:
@@ -174,16 +171,13 @@ def _read_function(tx: Transaction, row: TaskRow) -> str:
 
 def list_own_faults(tx: Transaction, worker: int) -> tuple[Stall, ...]:
     """Describe the functions that a worker is blamed for, to its owner."""
-    messages = {
-        to_line(f"this worker {record.quarantined_why}")
-        for record in tx.rule_cache.fault_records(worker)
-        if record.is_quarantined(tx.now)
-    }
+    blamed = (record for record in tx.rule_cache.fault_records(worker) if record.is_quarantined(tx.now))
+    messages = {to_line(f"this worker {record.quarantined_why}") for record in blamed}
     return tuple(Stall(code=FUNCTION_FAILS, message=message, hint=_OWNER_HINT) for message in sorted(messages))
 
 
-def _save(tx: Transaction, worker: int, scope: str, record: HostRecord) -> None:
-    tx.rule_cache.save_fault_record(worker, tx.hosts.named(scope).n, scope, record)
+def _save(tx: Transaction, worker: int, scope: str, record: FaultRecord) -> None:
+    tx.rule_cache.save_fault_record(worker, tx.hosts.named(scope).n, scope, record.encode())
 
 
 def _log(tx: Transaction, action: str, worker: WorkerRef, scope: str, *, why: str) -> None:

@@ -30,7 +30,7 @@ from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.order import rank
 from rendezvous.policy.resources import read_resources
-from swarm.content.calls import CODE_KIND, read_bundle
+from swarm.content.calls import CODE_KIND, name_function, read_bundle
 from swarm.model import JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
@@ -373,6 +373,8 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             resources=read_resources(item.task.spec),
             job=item.job.id,
             max_per_worker=read_max_per_worker(item.task.spec),
+            function=name_function(item.task.kind, item.task.spec),
+            confirms_errors=item.task.spec.get("confirms_errors") is True,
         )
         for item in new_tasks
     ]
@@ -437,6 +439,8 @@ def _requirements_key(
     resources: Resources | None,
     job: JobId,
     max_per_worker: int | None,
+    function: str,
+    confirms_errors: bool,
 ) -> str:
     decoded = msgspec.json.decode(requires, type=Requires)
     if is_trusted_only:
@@ -450,7 +454,10 @@ def _requirements_key(
         has_urls=has_urls,
         priority=priority if rules.takes_turns else None,
         resources=resources if rules.uses_process else None,
+        function=function if kind == CODE_KIND else None,
     )
+    if rules.depends_on_machine and confirms_errors:
+        requirements = attrs.evolve(requirements, job=job, confirms_errors=True)
     if rules.uses_process and max_per_worker is not None:
         requirements = attrs.evolve(requirements, job=job, max_per_worker=max_per_worker)
     return encode_requirements(requirements)

@@ -20,7 +20,7 @@ from scripts.checks.lab_suite import faults_calls
 from scripts.checks.lab_suite.faults_calls import DATA_FILE, MODULE, square, validate, validate_twice, work, work_twice
 from scripts.checks.lab_suite.sharing import open_pool
 from swarm.wire.workers import FUNCTION_FAILS
-from tests.acceptance.harness import PROJECT, Scene, Worker, run, until
+from tests.acceptance.harness import PROJECT, Root, Scene, Worker, run, until
 from tests.patience import TEST_TIMEOUT_S
 
 BROKEN = "attic"
@@ -94,10 +94,10 @@ class Lab:
         alerts = self.root.api.call("GET", "/v1/alerts").ok()["items"]
         return [alert["message"] for alert in alerts if alert["code"] == FUNCTION_FAILS]
 
-    def count_quarantines(self) -> int:
-        """Return the number of times that any worker has been blamed."""
-        acts = self.root.api.call("GET", "/v1/admin/acts").ok()["items"]
-        return sum(act["act"] == "quarantined" for act in acts)
+
+def count_quarantines(root: Root) -> int:
+    """Return the number of times that any worker has been blamed."""
+    return sum(act["act"] == "quarantined" for act in root.api.call("GET", "/v1/admin/acts").ok()["items"])
 
 
 def check_broken_worker(lab: Lab, fault: str, function: Any, *, calls: int = 100) -> dict[str, float]:
@@ -143,7 +143,7 @@ def check_broken_worker(lab: Lab, fault: str, function: Any, *, calls: int = 100
 
 def check_bad_inputs(lab: Lab, function: Any, bad: Sequence[int], *, calls: int = 100) -> dict[str, float]:
     """Check that inputs which raise everywhere blame nobody, and run no more often than their attempts allow."""
-    quarantines = lab.count_quarantines()
+    quarantines = count_quarantines(lab.root)
     journal = lab.scene.directory / "journal"
     journal.write_text("")
     with lab.open_pool() as (pool, warnings):
@@ -152,7 +152,7 @@ def check_bad_inputs(lab: Lab, function: Any, bad: Sequence[int], *, calls: int 
     runs = Counter(map(int, journal.read_text().split()))
     assert failed == list(bad), failed
     assert max(runs.values()) == (2 if function is validate_twice else 1), runs
-    assert (warnings, lab.count_quarantines()) == ([], quarantines), warnings
+    assert (warnings, count_quarantines(lab.root)) == ([], quarantines), warnings
     return {f"{function.__name__}, bad inputs in steps of {bad[1] - bad[0]}: runs of {calls} calls": runs.total()}
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import click
 
 from swarm._compat import resume_keys
+from swarm._compat.stored_text import names_unknown_field
 from swarm.cli.base import EXIT_INTERRUPTED, is_logged_in, print_warning
 from swarm.cli.jobs.watch import watch_job
 from swarm.cli.local import open_swarm
@@ -125,7 +126,7 @@ def _check_spec(kind: str, spec: Mapping[str, Any]) -> None:
     try:
         check_spec(kind, spec)
     except TaskFailed as exc:
-        if "unknown field" in exc.detail and not (kind == "fetch" and "extract" in spec):
+        if names_unknown_field(exc.detail) and not (kind == "fetch" and "extract" in spec):
             # Newer workers may support the field.
             click.echo(f"warning: this version does not recognise part of the {kind} spec: {exc.detail}", err=True)
             return

@@ -31,7 +31,10 @@ def cancel(id_: str, as_json: bool) -> None:
 @click.argument("id_", metavar="JOB|TASK")
 @as_json
 def retry(id_: str, as_json: bool) -> None:
-    """Requeue a job's failed tasks, or a single task, and reset their attempt counts."""
+    """Requeue a job's failed tasks, or a single task, and reset their attempt counts.
+
+    A running call whose worker is offline moves to another worker.
+    """
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
         response = _apply_to_job_or_task(id_, client.retry_job, client.retry)

@@ -30,7 +30,9 @@ async def test_stall_reaches_the_job_why_and_alerts_until_it_ends(tmp_path: Path
 
         message = "worker attic is stalled: /data: no space left on the disk"
         assert (await bob.get(f"/v1/jobs/{job}")).data["stalls"] == [{**FULL, "message": message}]
-        assert (await bob.get(f"/v1/tasks/{waiting}/why")).data["message"] == f"{message}; free up space"
+        why = (await bob.get(f"/v1/tasks/{waiting}/why")).data
+        assert why["message"] == f"{message}; free up space"
+        assert why["workers"][0]["refusal"]["details"]["stall"]
         assert "attic, which is stalled: /data" in (await bob.get(f"/v1/tasks/{running}/why")).data["message"]
         assert [(alert.message, alert.hint) for alert in api.server.alerts.active] == [(message, "free up space")]
 

@@ -394,10 +394,13 @@ def test_only_lasting_obstacles_are_reported_and_only_once(client, caplog, codes
     assert [expected in message for message in caplog.messages] == ([True] if expected else [])
 
 
-@pytest.mark.parametrize(("reason", "count"), [("the wallet is short; send ether", 1), ("the job is paused", 2)])
-def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, count):
+@pytest.mark.parametrize(
+    ("reason", "stall", "count"), [("the wallet is short; send ether", "awaiting_funding", 1), ("paused", None, 2)]
+)
+def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, stall, count):
     client.stalls = (Stall(code="awaiting_funding", message="the wallet is short", hint="send ether"),)
-    client.explanation = {"status": "pending", "message": reason, "workers": [{"refusal": {"code": "paused"}}]}
+    refusal = {"code": "paused", "details": {"stall": stall}}
+    client.explanation = {"status": "pending", "message": reason, "workers": [{"refusal": refusal}]}
     watcher.Watcher(client, "job", []).check([pending_call()])
     assert len(caplog.messages) == count
     assert caplog.text.count(reason) == 1

@@ -2,17 +2,21 @@
 
 import pytest
 
+from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.models.admin_ops import LiftQuarantine
 from rendezvous.ledger.models.base import WorkerFacts
-from rendezvous.policy.faults import MAX_FAILURES, MAX_HOLD_S, MAX_PROBE_INTERVAL_S
+from rendezvous.ledger.models.ops import Replay
+from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
 from rendezvous.policy.quarantine import QUARANTINE_S
+from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, DAVE, World, check_consistency, new_task
 
-KINDS = frozenset({"fn.one", "fn.two", "fn.local"})
+KINDS = frozenset({"fn.one", "fn.two", "fn.local", "fn.code"})
 FACTS = WorkerFacts(kinds=KINDS)
 ERROR = "OSError: no such file"
+DROP_IN = {"spec": {"confirms_errors": True}}
 
 
 class CallWorld(World):
@@ -22,8 +26,14 @@ class CallWorld(World):
     def call(self, count=1, *, owner="owner", kind="fn.one", **fields):
         return self.submit(*(new_task(kind=kind, urls=(), host=NO_HOST, **fields) for _ in range(count)), owner=owner)
 
-    def raise_error(self, worker, *, retryable=False):
-        return self.fail(worker, *self.claim(worker), "executor_error", detail=ERROR, retryable=retryable)
+    def raise_error(self, worker, *, retryable=False, detail=ERROR):
+        return self.fail(worker, *self.claim(worker), "executor_error", detail=detail, retryable=retryable)
+
+    def lack_room(self, worker):
+        return self.fail(worker, *self.claim(worker), INPUT_TOO_LARGE, detail="--max-disk is 5", retryable=True)
+
+    def list_retries(self, task):
+        return self.reader.list_retries(self.task(task).job, now=self.now)
 
     def succeed(self, worker):
         (lease,) = self.claim(worker)
@@ -163,25 +173,119 @@ def fail_calls_on_alice(world, *, for_s, retryable=False):
         world.wait(10, BOB)
 
 
-@pytest.mark.parametrize("retryable", [False, True])
-def test_function_that_fails_everywhere_waits_only_briefly_for_a_busy_worker(world, retryable):
-    tasks = world.call(20, max_attempts=2)
-    fail_calls_on_alice(world, for_s=MAX_HOLD_S, retryable=retryable)
-    assert sum(world.task(task).status == "failed" for task in tasks) == (0 if retryable else MAX_FAILURES)
-    fail_calls_on_alice(world, for_s=30, retryable=retryable)
-    assert {world.task(task).status for task in tasks} == {"failed"}
-    assert not world.list_blamed()
+@pytest.mark.parametrize(
+    ("fields", "retryable", "failed"), [({}, False, MAX_FAILURES), ({"max_attempts": 2}, True, 0), (DROP_IN, False, 0)]
+)
+def test_calls_wait_for_a_busy_worker_however_long(world, fields, retryable, failed):
+    tasks = world.call(20, **fields)
+    fail_calls_on_alice(world, for_s=400, retryable=retryable)
+    assert world.list_retries(tasks[0]) == {"one": (ALICE, ERROR)}
+    complete_calls(world, BOB)
+    assert sum(world.task(task).status != "completed" for task in tasks) == failed
 
 
-@pytest.mark.parametrize(("kind", "failed"), [("fn.one", MAX_FAILURES), ("fn.two", 20)])
-def test_calls_keep_waiting_only_for_a_worker_that_runs_their_function(world, kind, failed):
-    world.call(kind=kind, max_run_s=3600.0)
+def test_harmless_function_does_not_hide_the_failures_of_other_sent_code(world):
+    world.apply(AllowCode(owner="owner", who="operator"))
+    for _ in range(MAX_FAILURES):
+        world.call(kind="fn.code", spec={"function": "lab.align"})
+        world.raise_error(ALICE)
+        world.call(kind="fn.code", spec={"function": "lab.count"})
+        world.succeed(ALICE)
+    world.call(kind="fn.code", spec={"function": "lab.align"})
+    assert world.raise_error(ALICE) == "pending"
+    world.succeed(BOB)
+    assert [scope for _, scope, _ in world.list_blamed()] == ["fn.code:lab.align/owner"]
+
+
+def test_false_suspicion_raises_the_limit_only_in_its_job(world):
+    world.call(3 * MAX_FAILURES + 1)
+    for _ in range(MAX_FAILURES):
+        world.raise_error(ALICE)
+    world.succeed(ALICE)
+    assert {world.raise_error(ALICE) for _ in range(2 * MAX_FAILURES)} == {"failed"}
+    world.call()
+    world.succeed(ALICE)
+    get_alice_blamed(world)
+
+
+def test_exception_of_a_drop_in_is_shown_until_another_worker_confirms_it(world):
+    world.wait(0, CAROL)
+    (task,) = world.call(**DROP_IN)
+    assert (world.raise_error(ALICE), world.claim(ALICE)) == ("pending", [])
+    assert world.list_retries(task) == {"one": (ALICE, ERROR)}
     (lease,) = world.claim(BOB)
-    tasks = world.call(20)
-    for _ in range(int(MAX_HOLD_S / 10) + 3):
-        assert world.poll(BOB, held=(lease,), renew=(lease,)).renewed
-        fail_calls_on_alice(world, for_s=10)
-    assert sum(world.task(task).status == "failed" for task in tasks) == failed
+    assert world.list_retries(task) == {"one": (ALICE, ERROR)}
+    assert world.fail(BOB, lease, "executor_error", detail=ERROR, retryable=False) == "failed"
+    assert not world.list_retries(task)
+
+
+def test_different_exception_confirms_nothing(world):
+    world.wait(0, CAROL, DAVE)
+    world.call(**DROP_IN)
+    assert [world.raise_error(ALICE), world.raise_error(BOB, detail="KeyError")] == ["pending", "pending"]
+    assert world.raise_error(CAROL) == "failed"
+
+
+def test_exception_is_final_on_a_worker_that_has_completed_the_function_in_this_job(world):
+    world.call(2, **DROP_IN)
+    world.succeed(ALICE)
+    assert world.raise_error(ALICE) == "failed"
+    world.call(**DROP_IN)
+    assert world.raise_error(ALICE) == "pending"
+
+
+@pytest.mark.parametrize("retryable", [False, True], ids=["exception", "ImportError"])
+def test_drop_in_with_one_suitable_worker_runs_each_call_once(world, retryable):
+    for _ in world.call(MAX_FAILURES, **DROP_IN):
+        world.raise_error(ALICE)
+    complete_calls(world, BOB)
+    assert world.list_blamed()  # only for that job
+    world.poll(BOB, facts=WorkerFacts(kinds=frozenset({"fn.two"})))
+    assert {world.raise_error(ALICE, retryable=retryable) for _ in world.call(12, **DROP_IN)} == {"failed"}
+
+
+@pytest.mark.parametrize(("fields", "for_s", "attempts"), [(DROP_IN, 900, 0), ({}, MAX_PROBE_INTERVAL_S - 1, 1)])
+def test_worker_without_room_gets_no_more_of_those_calls(world, fields, for_s, attempts):
+    first, _, _ = world.call(3, **fields)
+    world.lack_room(ALICE)
+    world.wait(for_s, BOB)
+    assert (world.claim(ALICE), world.task(first).attempts) == ([], attempts)
+    assert world.succeed(BOB) == first
+    assert ["--max-disk is 5" in why for _, _, why in world.list_blamed()] == [True]
+    assert not world.claim(ALICE)
+
+
+def test_call_fails_with_the_reason_if_no_worker_has_room(world):
+    world.wait(0, CAROL, DAVE)
+    (task,) = world.call(**DROP_IN)
+    assert {world.lack_room(worker) for worker in (ALICE, BOB, CAROL)} == {"pending"}
+    assert world.task(task).attempts == 0
+    while world.lack_room(DAVE) != "failed":
+        world.wait(5)
+    assert (world.task(task).reason, world.task(task).detail) == (INPUT_TOO_LARGE, "--max-disk is 5")
+
+
+def test_lack_of_room_neither_confirms_nor_replaces_an_exception(world):
+    (task,) = world.call(**DROP_IN)
+    assert [world.raise_error(ALICE), world.lack_room(BOB), world.claim(BOB)] == ["pending", "pending", []]
+    assert (world.raise_error(ALICE), world.task(task).detail) == ("failed", ERROR)
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+def test_retry_moves_only_a_call_whose_worker_is_offline(world, is_job):
+    tasks = world.call(2, max_attempts=1, max_run_s=3600.0)
+    leases = {worker: tuple(world.claim(worker)) for worker in (ALICE, BOB)}
+    for _ in range(28):
+        world.advance(10)
+        for worker, held in leases.items():
+            world.poll(worker, held=held, renew=held)
+    world.wait(40, BOB)
+    selection = {"job": world.task(tasks[0]).job} if is_job else {"tasks": tuple(tasks)}
+    world.apply(Replay(owner="mallory", who="mallory", **selection))
+    assert [world.task(task).status for task in tasks] == ["active", "active"]
+    world.apply(Replay(owner="owner", who="owner", **selection))
+    assert [world.task(task).status for task in tasks] == ["pending", "active"]
+    assert world.succeed(CAROL) == tasks[0]
 
 
 def fail_everywhere(world, workers):
@@ -222,10 +326,14 @@ def test_worker_that_still_fails_after_a_shared_outage_is_blamed(world):
 
 def test_call_that_began_during_a_shared_outage_blames_nobody(world):
     fail_everywhere(world, (ALICE, BOB, CAROL))
-    (slow,) = world.claim(BOB)
+    world.call(MAX_FAILURES)
+    slow = world.claim(BOB, want=MAX_FAILURES)
+    assert len(slow) == MAX_FAILURES
     world.wait(1)
     complete_calls(world, ALICE, DAVE)
     world.wait(1)
-    world.fail(BOB, slow, "executor_error", detail=ERROR, retryable=True)
+    for lease in slow:
+        world.fail(BOB, lease, "executor_error", detail=ERROR, retryable=True)
     world.wait(20, DAVE)
-    assert (world.succeed(DAVE), world.list_blamed()) == (slow.task, [])
+    assert {world.succeed(DAVE) for _ in slow} == {lease.task for lease in slow}
+    assert not world.list_blamed()

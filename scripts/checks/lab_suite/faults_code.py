@@ -1,0 +1,99 @@
+"""Scenarios in which sent code reads a directory that one worker has not granted, or a file that none has."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from scripts.checks.lab_suite.code_lab import DROP_IN, INTERFACES, POOL, CodeLab, Program
+from scripts.checks.lab_suite.faults import BROKEN, MAX_FAILED, count_quarantines
+from tests.acceptance.harness import Scene, until
+from tests.patience import TEST_TIMEOUT_S
+
+#: The calls that may fail, by interface and style. A pool's ``map`` raises at the first, so it cannot count them.
+GOALS = {(DROP_IN, "map"): 0, (DROP_IN, "submit"): 0, (POOL, "submit"): MAX_FAILED, (POOL, "twice"): 0}
+MAX_RAISE_S = 10.0
+BUSY_S = 300.0
+
+Case = tuple[str, str]
+
+
+def start_workers(lab: CodeLab, *, healthy: int = 3) -> Path:
+    """Start one broken worker and some healthy ones, and return a file that only those can read."""
+    file = lab.scene.directory / "genomes/reference.txt"
+    file.parent.mkdir()
+    file.touch()
+    options = ("--processes", "1", "--grant", str(file.parent), "--label", "healthy")
+    workers = [lab.start_worker(f"healthy-{number}", *options, wait=False) for number in range(healthy)]
+    lab.start_worker(BROKEN, "--processes", "1")
+    for worker in workers:
+        worker.wait_listed()
+    return file
+
+
+def _start(lab: CodeLab, interface: str, style: str, file: Path, calls: int) -> Program:
+    return lab.start_program(interface, f"{style}-{INTERFACES.index(interface)}", "align.py", file, calls, style)
+
+
+def _count_failed(program: Program, interface: str, style: str) -> dict[str, float]:
+    (report,) = program.finish(2 * TEST_TIMEOUT_S)
+    assert report["failed"] <= GOALS[interface, style], (interface, style, report)
+    return {f"{interface}, {style}: failed calls": report["failed"]}
+
+
+def check_busy_workers(
+    lab: CodeLab, *, healthy: int = 3, calls: int = 60, busy_s: float = BUSY_S, cases: Iterable[Case] = GOALS
+) -> dict[str, float]:
+    """Check that calls wait for healthy workers that are busy, and that a drop-in shows the exception meanwhile."""
+    file = start_workers(lab, healthy=healthy)
+    signal = file.with_name("finish")
+    lab.start_program(POOL, "neighbour", "occupy.py", "healthy", healthy, signal)
+
+    def are_busy() -> bool:
+        active = lab.root.api.call("GET", "/v1/tasks?status=active").ok().get("items", ())
+        return len({task["assignee"] for task in active}) == healthy
+
+    until(are_busy, "the long calls")
+    free_at = time.monotonic() + busy_s
+    programs = {case: _start(lab, *case, file, calls) for case in cases}
+    drop_in = programs[DROP_IN, "map"].process
+    notice = f"a call failed on worker {BROKEN}: FileNotFoundError"
+    until(lambda: notice in drop_in.log.read_text(), "the exception", guard=[drop_in])
+    time.sleep(max(0.0, free_at - time.monotonic()))
+    signal.touch()
+    figures = {}
+    for case, program in programs.items():
+        figures |= _count_failed(program, *case)
+    assert drop_in.log.read_text().count(notice) == 1, drop_in.tail()
+    return figures
+
+
+def run_idle_workers(scene: Scene) -> dict[str, float]:
+    """Check that a harmless function does not hide a broken worker."""
+    lab = CodeLab(scene)
+    file = start_workers(lab)
+    figures = {}
+    for case in GOALS:
+        figures |= _count_failed(_start(lab, *case, file, 100), *case)
+    return figures
+
+
+def run_failing_function(scene: Scene) -> dict[str, float]:
+    """Check that a function which fails everywhere raises soon, and that nobody is blamed."""
+    lab = CodeLab(scene)
+    missing = start_workers(lab).with_name("missing.txt")
+    figures = {}
+    for interface in INTERFACES:
+        (report,) = _start(lab, interface, "map", missing, 100).finish()
+        figures[f"{interface}: time until map raises, s"] = report["raised_s"]
+    assert not count_quarantines(lab.root)
+    assert max(figures.values()) <= MAX_RAISE_S, figures
+    return figures
+
+
+SCENARIOS: dict[str, Callable[[Scene], dict[str, float]]] = {
+    "broken-beside-idle": run_idle_workers,
+    "broken-beside-busy": lambda scene: check_busy_workers(CodeLab(scene)),
+    "fails-everywhere": run_failing_function,
+}

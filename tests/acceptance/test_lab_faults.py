@@ -1,0 +1,11 @@
+"""A short version of ``scripts/checks/lab broken-beside-busy``."""
+
+from scripts.checks.lab_suite.code_lab import DROP_IN, POOL, CodeLab
+from scripts.checks.lab_suite.faults_code import check_busy_workers
+from tests.acceptance.harness import Scene
+
+
+def test_sent_code_waits_for_the_healthy_worker(tmp_path):
+    with Scene(tmp_path) as scene:
+        cases = [(DROP_IN, "map"), (POOL, "submit")]
+        check_busy_workers(CodeLab(scene, owner=None), healthy=1, calls=12, busy_s=0.0, cases=cases)
