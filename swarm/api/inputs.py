@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -120,13 +120,12 @@ def _upload(connection: Connection, job: JobId, source: _Source, layout: _Layout
             raise _build_changed_error(source.name)
         return cid, leaf
 
-    path = f"/v1/jobs/{job}/inputs/{layout.root}"
     try:
         missing = list(layout.leaves)
         if len(missing) > LEAVES_PER_REQUEST:  # otherwise, asking costs as much as sending
-            missing = _find_missing(connection, path, missing)
+            missing = reuse_blocks(connection, job, layout.root, dict.fromkeys(missing, LEAF_BYTES))
         for blocks in _group_blocks(missing, read_leaf, layout.nodes):
-            connection.send("POST", path, body=b"".join(encode_car(blocks)), headers={"Content-Type": CAR_TYPE})
+            upload_blocks(connection, job, layout.root, blocks)
     except ApiError as exc:
         if exc.status in UNSUPPORTED_STATUSES:
             connection.send("GET", f"/v1/jobs/{job}")  # raises if it is the job that does not exist
@@ -135,12 +134,21 @@ def _upload(connection: Connection, job: JobId, source: _Source, layout: _Layout
     return ContentRef(layout.root, layout.size_bytes)
 
 
-def _find_missing(connection: Connection, path: str, cids: list[Cid]) -> list[Cid]:
+def reuse_blocks(connection: Connection, job: JobId, root: Cid, sizes: Mapping[Cid, int]) -> list[Cid]:
+    """Add the leaves that the root has to an input, and return the others."""
+    cids = list(sizes)
     missing: list[Cid] = []
     for start in range(0, len(cids), MAX_CONTENTS_PER_CALL):
-        body = encode(InputBlocks(tuple(cids[start : start + MAX_CONTENTS_PER_CALL]), len(missing)))
-        missing += connection.call("POST", f"{path}/reuse", MissingBlocks, body=body).cids
+        batch = tuple(cids[start : start + MAX_CONTENTS_PER_CALL])
+        leaf_bytes = sum(sizes[cid] for cid in (*missing, *batch)) // (len(missing) + len(batch))
+        body = encode(InputBlocks(batch, len(missing), leaf_bytes))
+        missing += connection.call("POST", f"/v1/jobs/{job}/inputs/{root}/reuse", MissingBlocks, body=body).cids
     return missing
+
+
+def upload_blocks(connection: Connection, job: JobId, root: Cid, blocks: Collection[tuple[Cid, bytes]]) -> None:
+    body = b"".join(encode_car(blocks))
+    connection.send("POST", f"/v1/jobs/{job}/inputs/{root}", body=body, headers={"Content-Type": CAR_TYPE})
 
 
 def _group_blocks(

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import uuid
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -117,6 +117,18 @@ class OpenJobCalls:
         from swarm.api.inputs import upload_input
 
         return upload_input(self._connection, job, source)
+
+    def reuse_blocks(self, job: JobId, root: Cid, sizes: Mapping[Cid, int]) -> list[Cid]:
+        """Begin an input whose leaves have these sizes, and return those that you have not uploaded before."""
+        from swarm.api.inputs import reuse_blocks
+
+        return reuse_blocks(self._connection, job, root, sizes)
+
+    def upload_blocks(self, job: JobId, root: Cid, blocks: Collection[tuple[Cid, bytes]]) -> None:
+        """Upload up to 4 MB of an input's blocks. A node goes with or after the blocks that it links to."""
+        from swarm.api.inputs import upload_blocks
+
+        upload_blocks(self._connection, job, root, blocks)
 
     def take_live_output(self, job: JobId) -> LiveOutput:
         """Return what a drop-in's running calls have printed since the last call of this method."""

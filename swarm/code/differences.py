@@ -27,6 +27,7 @@ from swarm.content.environment import (
     Kind,
     stamp_variable,
 )
+from swarm.content.layout import find_root
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
 
@@ -61,7 +62,7 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     if "\0" in name:
         return
     if kind in (Kind.WRITTEN, Kind.READ_ONLY):
-        yield Difference(Kind(kind), name)
+        yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
     elif kind == Kind.PROGRAM and shutil.which(name):
@@ -117,15 +118,25 @@ def _find_paths(kind: str, name: str, project: Project) -> Iterator[str]:
         places = [(tempfile.gettempdir(), rest)]
     elif top:
         places = [(str(root), name) for root in reversed(project.roots)]
+    elif project.layout is not None:
+        places = [("/", rest)]
     else:  # in the sandbox, the code's directory is two levels below the top
         places = [("/", rest), *((str(root.parent.parent), rest) for root in project.roots)]
     for directory, relative in dict.fromkeys(places):
         if kind == Kind.PATTERN:
             matches = _match(os.path.normpath(os.path.join(glob.escape(directory), relative)))
-            sent = {os.path.join(directory, part) for path in project.files for part in (path, *path.parents)}
-            yield from (path for path in matches if path not in sent)
+            yield from _select_unsent(matches, directory, project)
         elif os.path.exists(path := os.path.normpath(os.path.join(directory, relative))):
             yield path
+
+
+def _select_unsent(paths: Iterator[str], directory: str, project: Project) -> Iterator[str]:
+    sent = {os.path.join(directory, part) for path in project.files for part in (path, *path.parents)}
+    shared = []
+    if project.layout is not None:
+        shared = [*project.layout.shared, *project.layout.links]
+        sent.update(str(part) for path in project.layout.list_paths() for part in (path, *Path(path).parents))
+    return (path for path in paths if path not in sent and not find_root(path, shared))
 
 
 def _match(pattern: str) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -18,9 +19,10 @@ from swarm.code.ignores import Ignores
 from swarm.code.selection import Selection
 from swarm.code.usage import OWN_DISTRIBUTION, list_referenced, list_required
 from swarm.content.calls import Location
+from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
 from swarm.content.trees import measure_member
 from swarm.formatting.secrets import remove_url_credentials
-from swarm.functions.distributions import Distribution, find_provider, list_installed
+from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, find_provider, list_installed
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules, resolve_import
 from swarm.functions.source import iter_running_nodes
@@ -46,6 +48,7 @@ class Project:
         modules: The names of the project's modules that the code imports.
         file: The module of the first function, if that belongs to the project.
         imported: The distributions that the code imports.
+        layout: The paths that the sandbox should reproduce, if any.
     """
 
     files: Mapping[Path, Path]
@@ -57,6 +60,18 @@ class Project:
     modules: frozenset[str]
     file: Path | None
     imported: frozenset[Distribution]
+    layout: Layout | None = None
+
+    def add_layout(self, layout: Layout) -> Project:
+        """Return a copy whose own modules keep their paths, unless the sandbox needs those."""
+        code: dict[str, list[str]] = {os.path.abspath(entry): [] for entry in sys.path}  # this sets the order
+        for path, file in self.files.items():
+            is_own = SITE_DIRECTORIES.isdisjoint(file.parts) and not path.parts[0].endswith("-info")
+            if is_own and str(file).endswith(f"/{path}") and is_reproducible(str(file)):
+                code.setdefault(str(file.parents[len(path.parts) - 1]), []).append(str(path))
+        code = {root: names for root, names in code.items() if names or find_root(root, layout.shared)}
+        layout = msgspec.structs.replace(layout, code=code)
+        return attrs.evolve(self, layout=layout) if all(map(is_reproducible, layout.list_paths())) else self
 
     def add_optional(self, distributions: Collection[Distribution]) -> Project:
         """Return a copy whose lock also has some packages, and those that its libraries have loaded."""
@@ -68,6 +83,8 @@ class Project:
     def write(self, directory: Path) -> None:
         """Create the bundle in an empty directory."""
         (directory / LOCK_FILE).write_bytes(msgspec.json.encode(self.dependencies.lock))
+        if self.layout is not None:
+            (directory / LAYOUT_FILE).write_bytes(self.layout.encode())
         if self.argv:
             (directory / ARGUMENTS_FILE).write_text(json.dumps(self.argv))
         (directory / CODE_DIRECTORY).mkdir()

@@ -82,6 +82,8 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     needs_python: bool = False
     #: The value of ``PYTHONHASHSEED``. By default, each process has its own.
     hash_seed: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
+    #: The shared files (``swarm.content.file_archive``). The task must also require ``LAYOUT_LABEL``.
+    snapshot: ContentRef | None = None
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -150,7 +152,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.stamps_input is not None:
             refs.append(self.stamps_input)
         if self.code is not None:
-            refs.append(self.code.bundle)
+            refs += filter(None, (self.code.bundle, self.code.snapshot))
         if self.initializer is not None:
             refs += self.initializer.inputs
         return tuple(dict.fromkeys(refs))

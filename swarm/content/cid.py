@@ -292,6 +292,16 @@ def build(data: bytes) -> Dag:
     return Dag(builder.root, blocks)
 
 
+def link_leaves(leaves: Iterable[Link]) -> tuple[Cid, list[tuple[Cid, bytes]]]:
+    """Return the root and the nodes of a file with one or more leaves of any size, children before parents."""
+    builder = FileBuilder()
+    nodes: list[tuple[Cid, bytes]] = []
+    for leaf in leaves:
+        nodes += builder._push(0, _Child(leaf.cid, leaf.size_bytes, leaf.size_bytes))
+    nodes += builder.finish()
+    return builder.root, nodes
+
+
 def encode_link(cid: Cid, total_bytes: int, *, name: str = "") -> bytes:
     """Encode a link of a dag-pb node. ``total_bytes`` is the size of all blocks below it."""
     link = encode_field(LINK_HASH, cid_bytes(cid)) + encode_field(LINK_NAME, name.encode())

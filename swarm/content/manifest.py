@@ -65,16 +65,23 @@ class ContentRef(Response, frozen=True):
     size_bytes: Count
 
 
-class RelayedOutput(Response, frozen=True):
-    """The location of a call's compressed transcript (``swarm.content.transcripts``). At most one field is set."""
+class Relayed(Response, frozen=True):
+    """The location of some data that a call sends to its caller, even if it fails. At most one field is set."""
 
     inline: bytes = b""
-    #: A large transcript of a call that has succeeded.
+    #: The large data of a call that has succeeded.
     content: ContentRef | None = None
-    #: The parts of a large transcript of a call that has failed.
+    #: The parts of the large data of a call that has failed.
     blocks: Annotated[tuple[CidText, ...], Meta(max_length=MAX_OUTPUT_BLOCKS)] = ()
-    #: The reason why the transcript was lost.
+    #: The reason why the data was lost.
     problem: DetailText = ""
+
+
+class RelayedOutput(Relayed, frozen=True):
+    """The location of a call's compressed transcript (``swarm.content.transcripts``)."""
+
+    #: Its changes to the shared files (``swarm.content.file_archive``).
+    changes: Relayed | None = None
 
 
 class ResponseHead(Response, frozen=True):
@@ -158,7 +165,7 @@ class UrlOutcome(Response, frozen=True):
         if self.rendering is not None:
             refs += (self.rendering.response, self.rendering.screenshot)
         if self.relayed is not None:
-            refs.append(self.relayed.content)
+            refs += (part.content for part in (self.relayed, self.relayed.changes) if part is not None)
         return (*(ref for ref in refs if ref is not None), *self.attachments)
 
     @property

@@ -18,17 +18,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from swarm.content.file_archive import MAX_DEPTH, MAX_PATH_BYTES, is_valid_path
 from swarm.errors import MalformedInput, UnsupportedValue
 
 __all__: list[str] = []
 
 #: It bounds the memory for packing, and the inodes that a worker uses.
 MAX_MEMBERS: Final = 500_000
-#: With the worker's own directory, a path must stay below Linux's limit of 4,096 bytes.
-MAX_PATH_BYTES: Final = 2048
-#: Deleting a tree is recursive.
-MAX_DEPTH: Final = 100
-_MAX_NAME_BYTES: Final = 255
+#: It fits in a worker's default ``--max-disk``.
+MAX_INPUT_BYTES: Final = 8 * 1000**3
 _BLOCK_BYTES: Final = tarfile.BLOCKSIZE
 #: Most file systems allocate space in such blocks.
 _DISK_BLOCK_BYTES: Final = 4096
@@ -118,7 +116,7 @@ def _walk(top: bytes, directory: bytes, parents: tuple[tuple[int, int], ...]) ->
 
 def _stat_member(top: bytes, path: bytes) -> os.stat_result:
     location = os.path.join(top, path)
-    if not _is_valid_path(path):
+    if not is_valid_path(path):
         raise UnsupportedValue(
             f"the path {_show(location)} is too long or too deep",
             hint=f"a path in a directory may have {MAX_PATH_BYTES:,} bytes and {MAX_DEPTH} levels",
@@ -189,7 +187,7 @@ def _read_member(archive: BinaryIO) -> Member:
             raise MalformedInput(f"the archive has a path of more than {MAX_PATH_BYTES:,} bytes")
         path = archive.read(_pad(info.size)).partition(b"\0")[0].removesuffix(b"/")
         info = _read_header(archive)
-    if not _is_valid_path(path):
+    if not is_valid_path(path):
         raise MalformedInput(f"the archive has the invalid path {_show(path)}")
     if info.type == tarfile.DIRTYPE:
         return Member(path, is_directory=True)
@@ -206,13 +204,6 @@ def _read_header(archive: BinaryIO) -> tarfile.TarInfo:
     if info.size < 0:
         raise MalformedInput("the archive has a member with a negative size")
     return info
-
-
-def _is_valid_path(path: bytes) -> bool:
-    names = path.split(b"/")
-    if len(path) > MAX_PATH_BYTES or len(names) > MAX_DEPTH:
-        return False
-    return all(name not in (b"", b".", b"..") and len(name) <= _MAX_NAME_BYTES for name in names)
 
 
 def _pad(size_bytes: int) -> int:

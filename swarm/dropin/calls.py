@@ -35,6 +35,7 @@ class Series:
         is_frozen: None of the program's code runs between its chunks.
         scope: Returns the context manager within which each call runs.
         count: The number of calls that have been submitted.
+        key: Identifies it. A lone call has None.
     """
 
     has_chunksize: bool = False
@@ -42,6 +43,7 @@ class Series:
     scope: object = None
     count: int = 0
     pickler: CallPickler | None = None
+    key: object = attrs.field(factory=object)
 
 
 @attrs.frozen(kw_only=True, eq=False)
@@ -53,6 +55,7 @@ class Context:
     function: Part
     state: int
     layers: tuple[bytes | InputFile, ...]
+    updates: tuple[bytes | InputFile, ...]
     own_modules: tuple[str, ...] | None
     initializer: Draft | None
     max_calls_per_child: int | None
@@ -142,6 +145,7 @@ class Call:
         is_fixed: Its group is its chunk.
         is_alone: It is never grouped.
         size_bytes: The memory that its pickles took when it was submitted.
+        map_key: The key of its series.
     """
 
     context: Context
@@ -154,6 +158,7 @@ class Call:
     is_fixed: bool
     is_alone: bool
     size_bytes: int
+    map_key: object
 
     @property
     def is_wanted(self) -> bool:
@@ -183,10 +188,11 @@ def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None) 
     data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
     sources = [part.source for part in positions]
     args = (sources, data, context.state, context.layers, context.own_modules, route.may_pickle, limit_s)
+    options = {"updates": context.updates} if context.updates else {}
     return Draft(
         definition=context.definition,
         route=route,
-        arguments=route.encode_arguments(args, {}),
+        arguments=route.encode_arguments(args, options),
         initializer=context.initializer,
         max_calls_per_child=context.max_calls_per_child,
         summary=_summarize(calls) if calls else None,

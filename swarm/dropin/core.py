@@ -23,16 +23,17 @@ from swarm.content.call_values import InputFile
 from swarm.dropin import runner
 from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series, draft_group
 from swarm.dropin.groups import Scheduler
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.restrictions import NeedsThisMachine
-from swarm.dropin.routes import NOTICES
+from swarm.dropin.shared_files import Sender, Version
 from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
+from swarm.files.tracking import Tracker
 from swarm.functions.definitions import define_plain, name_module
 from swarm.jobs.runner import Run
-from swarm.pool.calls import Draft
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import Processes, Session, get_connections, open_session
@@ -67,7 +68,9 @@ class Core:
         self._parts: Final = Parts()
         self._contexts: Final[LRUCache[Part, Context]] = LRUCache(16)
         self._is_metered: Final = bool(options.job.reward_wei) or options.job.is_spot_checked
-        self._initializer: Draft | None = None
+        self._initializer: Part | None = None
+        self._sender: Sender | None = None
+        self._files = Version()
         self._state_number = 0
         self.refresh()
         self._dispatcher: Final = Dispatcher(self._place, functools.partial(_open_session, self._place))
@@ -84,6 +87,7 @@ class Core:
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._place.read_settings()), [], [])]
         self._measure: tuple[int, ...] = ()
         self._has_arguments = False
+        self._initializer = None
         self._error: BaseException | None = None
 
     def count_processes(self) -> int:
@@ -118,7 +122,7 @@ class Core:
             NeedsThisMachine: These and all later calls must go to a standard pool.
             ConfigurationError: A call has a secret, or no worker can run it.
         """
-        series = series or Series()
+        series = series or Series(key=None)
         with self._lock:
             if self._error is not None:
                 raise self._error.with_traceback(None)
@@ -171,12 +175,25 @@ class Core:
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
                 failures[index] = exc
                 continue
+            self._send_files(series, (args, kwargs))
             context = self._find_context(function, parts[0])
             size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
             held_bytes += size_bytes
             summary = None if are_plain(args, kwargs) else summarize_arguments(args, kwargs)
             calls.append(
-                Call(context, tuple(parts[1:]), data, summary, receiver, index, number, is_fixed, is_alone, size_bytes)
+                Call(
+                    context,
+                    tuple(parts[1:]),
+                    data,
+                    summary,
+                    receiver,
+                    index,
+                    number,
+                    is_fixed,
+                    is_alone,
+                    size_bytes,
+                    series.key,
+                )
             )
         return calls, failures
 
@@ -186,6 +203,17 @@ class Core:
         if series.is_frozen:
             series.pickler = pickler
         return pickler
+
+    def _send_files(self, series: Series, arguments: object) -> None:
+        if not (isinstance(self._place, OtherMachines) and self._place.layout.shared):
+            return
+        if self._sender is None:
+            self.count_processes()  # nothing is sent without both consents
+            self._sender = Sender(Tracker(self._place.layout), self._get_run())
+        version = self._sender.send(series.key, arguments)
+        if version != self._files:
+            self._files = version
+            self._contexts.clear()
 
     def _find_context(self, function: object, part: Part) -> Context:
         """Return the context of a call that has just been pickled. It is a new one if the call needs more state."""
@@ -198,14 +226,20 @@ class Core:
         return self._contexts[part]
 
     def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
+        initializer = None
+        if self._initializer is not None and own_modules is not None:
+            initializer = draft_group(
+                self._create_context(self._processes.initializer, self._initializer, None), [], None
+            )
         return Context(
             definition=self._definition,
-            route=self._place.find_route(name_function(function), self._state, self._get_run()),
+            route=self._place.find_route(name_function(function), self._state, self._get_run(), self._files.snapshot),
             function=part,
             state=self._state_number,
             layers=tuple(self._layers),
+            updates=self._files.updates,
             own_modules=own_modules,
-            initializer=self._initializer,
+            initializer=initializer,
             max_calls_per_child=self._processes.max_calls_per_child,
         )
 
@@ -216,9 +250,8 @@ class Core:
         check = functools.partial(self._place.check, subject="the initializer")
         part = self._parts.find(self._pickle_initializer(self._state), check)
         self._send_layers(name)
-        context = self._create_context(self._processes.initializer, part, None)
         self._upload(part, MIN_PART_BYTES)
-        self._initializer = draft_group(context, [], None)
+        self._initializer = part
 
     def _pickle_initializer(self, state: State) -> bytes:
         initializer: Any = self._processes.initializer

@@ -19,9 +19,10 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.dropin.calls import Call, draft_group
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 from swarm.dropin.places import OtherMachines, ThisMachine
-from swarm.dropin.routes import NOTICES, Outcomes
+from swarm.dropin.routes import Outcomes
 from swarm.errors import SwarmError
 from swarm.model import Reason, Status, TaskId
 from swarm.pool.calls import PendingCall
@@ -248,7 +249,7 @@ class Scheduler:
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int) -> None:
         """Finish a call with the output and the outcome at an index of the task that counts."""
-        is_success, value = outcomes.read(index)
+        is_success, value = outcomes.read(index, call.map_key)
         call.receiver.finish(call.index, is_success, value)
 
     def _review(self, group: Group, outcomes: Outcomes) -> dict[int, Call]:

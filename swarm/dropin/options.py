@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
 from swarm.errors import ConfigurationError
+from swarm.files.rules import check_paths
 from swarm.jobs.job_options import JobOptions
 from swarm.model import Settle
 from swarm.wire import AcceptedBy
@@ -27,6 +29,7 @@ class Options:
     client: Client | None
     variables: tuple[str, ...]
     trusts_results: bool
+    files: tuple[str, ...] = ()
 
 
 def parse_options(**options: Any) -> Options:
@@ -46,6 +49,7 @@ def _parse(
     settle: Settle | str | None = None,
     env: Iterable[str] = (),
     trust_results: bool = False,
+    files: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -59,4 +63,5 @@ def _parse(
         budget=budget,
         settle=settle,
     )
-    return Options(job, client, variables, trust_results)
+    paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
+    return Options(job, client, variables, trust_results, paths)

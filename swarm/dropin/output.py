@@ -35,7 +35,7 @@ class OutputRelay:
     """The writer of the output of one job's calls. Its methods report lost output on standard error."""
 
     def __init__(self, client: Client, job: JobId) -> None:
-        self._client: Final = client
+        self.client: Final = client
         self._job: Final = job
         self._live: Final[dict[TaskId, dict[Channel, _Writer]]] = {}
         #: The calls that have finished since the last successful poll began. The root may still have their output.
@@ -48,7 +48,7 @@ class OutputRelay:
         with _lock:
             earlier = set(self._finished)
         try:
-            output = self._client.take_live_output(self._job)
+            output = self.client.take_live_output(self._job)
         except SwarmError:  # the results have all of the output
             return
         with _lock:
@@ -75,14 +75,14 @@ class OutputRelay:
             return TaskOutput(transcript, writers or _create_writers(), count, result.subject)
 
     def _download(self, result: Result) -> Transcript | None:
-        if (relayed := _find_output(result)) is None:
+        if (relayed := find_output(result)) is None:
             return None
         if relayed.problem:
             raise SwarmError(relayed.problem)
         if relayed.content is not None:
-            data = self._client.content(relayed.content.cid, max_bytes=MAX_ENCODED_BYTES)
+            data = self.client.content(relayed.content.cid, max_bytes=MAX_ENCODED_BYTES)
         else:
-            data = relayed.inline + b"".join(self._client.read_output(result.task, cid) for cid in relayed.blocks)
+            data = relayed.inline + b"".join(self.client.read_output(result.task, cid) for cid in relayed.blocks)
         return decode_transcript(data) if data else None
 
 
@@ -224,7 +224,7 @@ def _divide(transcript: Transcript, last: int) -> dict[int, list[tuple[Channel, 
     return calls
 
 
-def _find_output(result: Result) -> RelayedOutput | None:
+def find_output(result: Result) -> RelayedOutput | None:
     """Return a finished call's output, or None if it has none. Raise ``SwarmError`` if that is unknown."""
     if result.status is Status.CANCELLED:
         return None

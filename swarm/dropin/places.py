@@ -17,15 +17,19 @@ import attrs
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, LocalCall, Location, SentCode
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
+from swarm.content.layout import LAYOUT_LABEL
+from swarm.content.manifest import ContentRef
 from swarm.dropin import runner
 from swarm.dropin.logs import describe_logging
+from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.options import Options
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.restrictions import NeedsThisMachine, SecretCheck
-from swarm.dropin.routes import LOCAL_HINT, NOTICES, LocalPickledRoute, PickledRoute, SentPickledRoute
+from swarm.dropin.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.settings import list_variables, read_settings
 from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
+from swarm.files.rules import build_layout
 from swarm.formatting import shell
 from swarm.functions.imports import resolve_import
 from swarm.jobs.runner import Run
@@ -69,6 +73,8 @@ class OtherMachines(SharedSwarm):
         self.may_pickle: Final = options.trusts_results
         self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
+        self.layout: Final = build_layout(options.files)
+        self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if options.files else (_PYTHON_LABEL,)
         self._variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         self._modules: Final[set[str]] = set()
@@ -122,11 +128,18 @@ class OtherMachines(SharedSwarm):
                 hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
                 "or run this program with a version of Python that the workers have",
             )
+        if (
+            self.layout.shared
+            and not (support := self._count(run, (*labels, *self._labels), trusted=is_trusted)).workers
+        ):
+            raise ConfigurationError(
+                "--files needs a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
+            )
         self._resize(support)
         return self.size
 
     def recount(self, run: Run) -> None:
-        labels = (*self.job_options.labels, _PYTHON_LABEL)
+        labels = (*self.job_options.labels, *self._labels)
         support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
         if support is not None and support.workers:
             self._resize(support)
@@ -136,11 +149,11 @@ class OtherMachines(SharedSwarm):
         self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
         self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
 
-    def find_route(self, name: str, state: State, run: Run) -> PickledRoute:
+    def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
         """Return a function's route. It has a new bundle if the pickles need further modules."""
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
-            project = _collect(sorted(self._modules | new))
+            project = _collect(sorted(self._modules | new)).add_layout(self.layout)
             self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
         for module in sorted(new & state.own_modules):
             if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
@@ -153,9 +166,15 @@ class OtherMachines(SharedSwarm):
             name=name,
             is_task=False,
             code=SentCode(
-                bundle=bundle.ref, location=RUNNER, python=OWN_PYTHON, needs_python=True, hash_seed=_HASH_SEED
+                bundle=bundle.ref,
+                location=RUNNER,
+                python=OWN_PYTHON,
+                needs_python=True,
+                hash_seed=_HASH_SEED,
+                snapshot=snapshot,
             ),
-            labels=(_PYTHON_LABEL,),
+            labels=self._labels,
+            shared=self.layout.shared,
             max_per_worker=self._limit,
             relays_output=True,
             bundle=bundle,
@@ -220,7 +239,7 @@ class ThisMachine(LocalSwarm):
     def recount(self, run: Run) -> None:
         pass
 
-    def find_route(self, name: str, _state: State, _run: Run) -> PickledRoute:
+    def find_route(self, name: str, _state: State, _run: Run, _snapshot: ContentRef | None = None) -> PickledRoute:
         return LocalPickledRoute(name=name, is_task=False, local=self._local)
 
 

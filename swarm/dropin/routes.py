@@ -12,32 +12,20 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
-from swarm.content.environment import Kind
 from swarm.content.packed_results import ERROR
 from swarm.dropin.errors import restore_exception
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.results import unpack_result
+from swarm.dropin.shared_files import Returned, find_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
 from swarm.pool.futures import CallFuture, force_cancel, succeed
-from swarm.pool.notices import Notices
 from swarm.pool.routes import UNREADABLE, LocalRoute, Route
 from swarm.pool.sent_code import SentRoute
 
 __all__: list[str] = []
-
-LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
-#: A program may create many pools, so they share their notices.
-NOTICES: Final = Notices(
-    {
-        Kind.MODULE: "Import them by name in the function.",
-        Kind.PATH: f"Pass their content as an argument.\n{LOCAL_HINT}",
-        Kind.READ_ONLY: f"Return their content instead.\n{LOCAL_HINT}",
-        Kind.VARIABLE: "To send one, use swarm python --env NAME, or env=[NAME].",
-        Kind.WRITTEN: f"Return their content instead.\n{LOCAL_HINT}",
-    }
-)
 
 
 class PickledRoute(Route):
@@ -73,6 +61,8 @@ class SentPickledRoute(PickledRoute, SentRoute):
     confirms_errors = True
     kind: str = CODE_KIND
     relay: OutputRelay
+    #: The paths that calls may change.
+    shared: tuple[str, ...]
     own_modules: Collection[str]
     may_pickle: bool
 
@@ -99,12 +89,22 @@ class Outcomes:
             if result.reason == Reason.EXECUTOR_ERROR and decode_report(result.report).error is not None:
                 self.count = 1
         self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
+        self._files = None
+        if isinstance(route, SentPickledRoute) and route.shared and (changes := find_changes(result)):
+            self._files = Returned(route.relay.client, result.task, changes, route.shared)
 
-    def read(self, index: int) -> tuple[bool, Any]:
-        """Write a call's output. Return whether it has succeeded, and its value or exception."""
+    def read(self, index: int, map_key: object) -> tuple[bool, Any]:
+        """Write a call's output and files. Return whether it has succeeded, and its value or exception."""
         if self._output is not None:
             self._output.write(index)
         error = self._error
+        if self._files is not None:
+            try:
+                self._files.apply(index, self._route.name, map_key)
+            except SwarmError as exc:
+                exc.__context__ = error
+                exc.__suppress_context__ = False
+                error = exc.with_traceback(None)
         if error is None:
             try:
                 if (raised := _read_raised(self._entries[index])) is None:
@@ -116,7 +116,7 @@ class Outcomes:
         if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):
             name = self._route.name
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
-            NOTICES.add(f"A call of {name}() failed on its worker:\n  {cause:.500}", key=f"{name} failed")
+            NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
         return False, error
 
     def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:

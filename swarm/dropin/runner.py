@@ -30,6 +30,7 @@ from swarm.dropin.pickling import MAIN, dumps
 from swarm.dropin.results import pack_result
 from swarm.dropin.settings import apply_settings, apply_warning_filters
 from swarm.errors import ConfigurationError
+from swarm.functions.guest import get_view
 from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []
@@ -63,7 +64,8 @@ class _Loader:
         if len(layers) <= self._count:
             return load_call()
         added = [rule for rule in warnings.filters if self._count and rule not in self._filters]
-        with _hide_output():
+        view = get_view()
+        with _hide_output(), contextlib.nullcontext() if view is None else view.discard_changes():
             for layer in layers[self._count :]:
                 self._load_layer(layer)
             loaded = load_call()
@@ -175,6 +177,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     own_modules: Sequence[str] | None,
     may_pickle: bool,
     limit_s: float | None,
+    updates: Sequence[Source] = (),
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
 
@@ -188,8 +191,11 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         own_modules: The modules whose classes a result may have, or None to discard the results.
         may_pickle: The caller unpickles results.
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
+        updates: The changes to the shared files since their snapshot.
     """
     _process.has_run = True
+    if view := get_view():
+        view.update(updates)
     if _process.loader.number != state:
         _process.loader = _Loader(state)
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
@@ -200,7 +206,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 break
             try:
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
-                with (scope or contextlib.nullcontext)():
+                with _record_changes(None if own_modules is None else index), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
                 group.results.append(None if own_modules is None else pack(value))
             except BaseException as exc:
@@ -211,6 +217,11 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 if not group.is_sent:  # if a later call crashed, this one would run again
                     break
     return group.results
+
+
+def _record_changes(index: int | None) -> contextlib.AbstractContextManager[None]:
+    view = get_view()
+    return view.record_changes(index) if view is not None and view.layout.shared else contextlib.nullcontext()
 
 
 def is_child() -> bool:

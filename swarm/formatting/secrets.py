@@ -91,11 +91,15 @@ def is_credential_name(name: str) -> bool:
     return _CREDENTIAL_NAME.fullmatch(name) is not None
 
 
+def is_key_name(name: str) -> bool:
+    return _KEY_NAME.fullmatch(name) is not None
+
+
 def is_key_file(path: Path) -> bool:
     """Return whether a path is a file that has the name of a key, or a private key anywhere in it."""
     if not path.is_file():
         return False
-    if _KEY_NAME.fullmatch(path.name):
+    if is_key_name(path.name):
         return True
     with path.open("rb") as file:
         is_utf16 = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))

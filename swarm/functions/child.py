@@ -25,7 +25,14 @@ from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition, get_globals
 from swarm.functions.exceptions import Describer, make_encodable
-from swarm.functions.guest import CODE_DIRECTORY, add_remedy, enter_bundle, is_missing_from_lock, report_scratch_paths
+from swarm.functions.guest import (
+    CODE_DIRECTORY,
+    add_remedy,
+    enter_bundle,
+    get_view,
+    is_missing_from_lock,
+    report_scratch_paths,
+)
 from swarm.functions.interpreter import NO_DESCRIPTOR
 from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
@@ -135,6 +142,8 @@ class _Runner:
         if self._guest is None or (request.is_initializer and not has_failed):
             return response
         report = self._guest.report(has_failed=has_failed, returned=response.files)
+        if view := get_view():
+            response = msgspec.structs.replace(response, changes_path=view.take_changes(), is_crowded=view.is_crowded)
         return msgspec.structs.replace(response, environment=report)
 
     def add_stamps(self, message: Imported | Response) -> Imported | Response:
@@ -149,7 +158,7 @@ class _Runner:
         if setup.bundle_path is not None and self._guest is None:
             bundle = Path(os.fsdecode(setup.bundle_path))
             enter_bundle(bundle)
-            self._guest = Observer(bundle / CODE_DIRECTORY)
+            self._guest = Observer(bundle / CODE_DIRECTORY, get_view())
             self._guest.install()
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}

@@ -315,6 +315,7 @@ async def _run_call(
     if directory is not None:
         request = msgspec.structs.replace(request, temporary_path=os.fsencode(directory))
     response, record = await _exchange(child, request, prepared.body, timeout_s)
+    await child.finish_call(response, tools)
     files = [Path(os.fsdecode(path)) for path in response.files]
     attachments = []
     for file in files:

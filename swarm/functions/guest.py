@@ -6,10 +6,11 @@ import errno
 import functools
 import json
 import os
+import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
 from importlib.machinery import ModuleSpec
 from pathlib import Path, PurePath
@@ -17,7 +18,9 @@ from typing import Any, Final, NoReturn
 
 import swarm
 from swarm._compat.importer import MovedLoader
+from swarm.content.layout import read_layout
 from swarm.errors import ConfigurationError
+from swarm.functions.view import View
 
 __all__: list[str] = []
 
@@ -31,6 +34,8 @@ _STANDARD_MODULES: Final = {
     "swarm.multiprocessing": "multiprocessing",
     "swarm.joblib": "swarm.dropin",
 }
+
+_views: Final[list[View]] = []
 
 
 class _Pool(Executor):
@@ -52,15 +57,44 @@ class _StandardPools:
         return ModuleSpec(name, MovedLoader(_STANDARD_MODULES[name])) if name in _STANDARD_MODULES else None  # type: ignore[arg-type]
 
 
+def get_view() -> View | None:
+    """Return the view of this process's files, if it has its caller's layout."""
+    return _views[0] if _views else None
+
+
 def enter_bundle(directory: Path) -> None:
     """Make this process look like the program that has sent a bundle."""
     os.chdir(directory / CODE_DIRECTORY)
     sys.path.insert(0, str(directory / CODE_DIRECTORY))
+    if layout := read_layout(directory):
+        _views.append(View(layout))
+        sys.path[:0] = layout.code
+        os.rename = _move_across_layers(os.rename)
+        os.replace = _move_across_layers(os.replace)
     file = directory / ARGUMENTS_FILE
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
     # A script imports these for its main block. The sandbox does not have the packages that they need.
     vars(swarm).update(Pool=_Pool, crawl=_refuse, acrawl=_refuse)
     sys.meta_path.insert(0, _StandardPools())
+
+
+def _move_across_layers(rename: Callable[..., None]) -> Any:
+    """Make a function copy a directory of a lower layer, which an overlay refuses to rename."""
+
+    @functools.wraps(rename, assigned=("__name__", "__qualname__", "__doc__"))
+    def move(src: Any, dst: Any, **descriptors: int | None) -> None:
+        try:
+            rename(src, dst, **descriptors)
+        except OSError as exc:
+            if exc.errno != errno.EXDEV or descriptors or not os.path.isdir(src):
+                raise
+            if os.path.lexists(dst):
+                os.rmdir(dst)
+            shutil.copytree(src, dst, symlinks=True)
+            shutil.rmtree(src)
+
+    move.__module__ = "os"
+    return move
 
 
 def add_remedy(error: BaseException) -> None:
@@ -86,6 +120,8 @@ def _iter_causes(error: BaseException | None) -> Iterator[BaseException]:
 def _find_remedy(error: BaseException) -> str | None:
     if isinstance(error, OSError) and error.errno == errno.EROFS:
         return "Sent code can write only temporary files. Return the content, or with swarm.Pool, a swarm.File(path)."
+    if isinstance(error, OSError) and error.errno == errno.ENOSPC:
+        return "A call's files are kept in its worker's memory until it ends. Write less in each call."
     if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.ENETUNREACH):
         return "Sent code has no network, unless the worker grants it. Download first, and pass the data."
     return None

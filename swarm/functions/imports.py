@@ -69,7 +69,7 @@ def list_modules(locations: Iterable[Location], others: Iterable[Module] = ()) -
     while pending:
         module = pending.pop()
         if found.setdefault(module.name, module) is module and module.distribution is None:
-            new_names = set(_list_imported_names(module)) - names
+            new_names = set(list_imported_names(module, iter_imported_nodes(module.parse()))) - names
             names |= new_names
             pending += (imported for name in sorted(new_names) for imported in resolve_import(name))
     return dict(sorted(found.items()))
@@ -127,9 +127,9 @@ def resolve_import(name: str) -> Iterator[Module]:
             yield module
 
 
-def _list_imported_names(module: Module) -> Iterator[str]:
+def list_imported_names(module: Module, nodes: Iterable[ast.AST]) -> Iterator[str]:
     package = module.name if module.is_package else module.name.rpartition(".")[0]
-    for node in iter_imported_nodes(module.parse()):
+    for node in nodes:
         match node:
             case ast.Import(names=aliases):
                 yield from (alias.name for alias in aliases)

@@ -98,3 +98,7 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     undone: frozenset[Undone] = frozenset()
     stamps: dict[str, str] = {}
     environment: EnvironmentReport | None = None
+    #: The archive of the changes to the shared files, if there are any.
+    changes_path: bytes | None = None
+    #: The process should be replaced, because it has collected too many files.
+    is_crowded: bool = False

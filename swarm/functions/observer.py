@@ -32,6 +32,8 @@ from swarm.content.environment import (
     Kind,
     stamp_variable,
 )
+from swarm.content.layout import find_root
+from swarm.functions.view import View
 from swarm.functions.wrappers import Wrapper, find_caller, get_package, iter_frames, replace_everywhere, watch_method
 
 __all__: list[str] = []
@@ -50,13 +52,16 @@ class Observer:
 
     Args:
         code: The directory with the program's own modules.
+        view: The process's files, if they have the caller's layout.
     """
 
-    def __init__(self, code: Path) -> None:
+    def __init__(self, code: Path, view: View | None = None) -> None:
+        self._view: Final = view
+        self._own_files: Final = frozenset(() if view is None else view.layout.list_code_files())
         self._code: Final = f"{code}/"
         self._bundle: Final = f"{code.parent}/"
         self._home: Final = os.path.expanduser("~")
-        self._scratch: Final = os.path.dirname(self._home)
+        self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else self._home)
         self._seen: Final[set[tuple[Kind, str]]] = set()
         self._new: list[tuple[Kind, str]] = []
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
@@ -150,9 +155,14 @@ class Observer:
         self._new.append((kind, name))
 
     def _is_own(self, frame: FrameType | None) -> bool:
-        return frame is not None and (
-            frame.f_code.co_filename.startswith(self._code) or get_package(frame) == "__main__"
-        )
+        if frame is None:
+            return False
+        file = frame.f_code.co_filename
+        return file.startswith(self._code) or file in self._own_files or get_package(frame) == "__main__"
+
+    def _is_shared(self, path: str) -> bool:
+        """Return whether the caller has shared a path. It has then named the files that stay behind."""
+        return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
 
     def _shorten(self, path: str) -> str:
         """Return the form of an absolute path in a report."""
@@ -163,14 +173,15 @@ class Observer:
 
     def _name_path(self, path: Any) -> str | None:
         """Return the name under which a search for a path is reported, or None if it is a library's own business."""
-        frame = None if isinstance(path, int) else find_caller()
+        frame = None if isinstance(path, int) or self._is_shared(os.fsdecode(path)) else find_caller()
         if frame is None:
             return None
         name = self._shorten(os.path.abspath(os.fsdecode(path)))
         if self._is_own(frame):
             return name
         is_internal = get_package(frame) in ("importlib", "importlib_metadata", "inspect", "linecache", "swarm")
-        if is_internal or _SYSTEM.match(name) or name.startswith((f"{HOME}/.", TEMPORARY, sys.prefix, sys.base_prefix)):
+        is_system = _SYSTEM.match(name) and not (self._view and find_root(name, [self._view.layout.directory]))
+        if is_internal or is_system or name.startswith((f"{HOME}/.", TEMPORARY, sys.prefix, sys.base_prefix)):
             return None
         return name
 
@@ -213,6 +224,8 @@ class Observer:
         if "r" in mode or isinstance(file, int) or len(self._written) >= _MAX_PER_DIRECTORY:
             return
         path = file if isinstance(file, str) else os.fsdecode(file)
+        if self._view is not None and (self._view.is_importing or self._is_shared(path)):
+            return
         if not path.startswith((f"{tempfile.tempdir}/", "/dev/", "/proc/")) and self._is_own(find_caller()):
             self._written.add(os.path.abspath(path))
 
@@ -236,6 +249,8 @@ class Observer:
             return
         directory = os.path.dirname(re.split(r"[*?[]", name)[0])
         is_shared = os.path.isabs(name) and not name.startswith(self._scratch) and os.path.isdir(directory)
+        if is_shared and self._view is not None:
+            is_shared = bool(os.statvfs(directory).f_flag & os.ST_RDONLY or name.startswith("/proc/"))
         if not is_shared and not name.startswith(f"{TEMPORARY}/{tempfile.gettempprefix()}"):
             self._add(Kind.PATTERN, name)
 
@@ -262,7 +277,10 @@ class Observer:
 
     def _find_written(self) -> list[str]:
         """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
-        paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
+        if self._view is None:
+            paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
+        else:
+            paths = self._view.find_unshared()
         if self._written:
             paths += filter(os.path.isfile, self._written - self._known)
             self._written = set()

@@ -17,8 +17,9 @@ import msgspec
 import trio
 
 from swarm.content.environment import EnvironmentReport
+from swarm.executors.base import Tools
 from swarm.functions.launchers import Launch
-from swarm.functions.messages import Request, Setup
+from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Capture, write_to_log
 from swarm.process.frames import LENGTHS, encode_frame
 
@@ -121,6 +122,9 @@ class ChildProcess:
     def open_returned(self, path: Path) -> contextlib.AbstractContextManager[Path]:
         """Return a context with the path at which the worker finds a file that the process has returned."""
         return contextlib.nullcontext(path)
+
+    async def finish_call(self, response: Response, tools: Tools) -> None:
+        """Store a call's changes to the shared files, before another call can replace them."""
 
     def measure_scratch(self) -> int:
         """Return the memory that its temporary files take."""

@@ -21,13 +21,17 @@ from swarm.launcher.runtime import find_python, prepare_runtime
 __all__: list[str] = []
 
 
-def launch_program(arguments: Sequence[str], options: Mapping[str, Any], *, is_local: bool) -> NoReturn:
+def launch_program(
+    arguments: Sequence[str], options: Mapping[str, Any], *, is_local: bool, is_dry_run: bool = False
+) -> NoReturn:
     """Run ``python`` with some arguments. ``options`` are keyword arguments for all of its pools."""
-    budget_wei = parse_options(**options).job.budget_wei
+    parsed = parse_options(**options)
+    options = {**options, "files": parsed.files}  # the program may change its directory
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
     launch = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}
-    launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei)
+    if not is_dry_run:
+        launch["address"] = _start_broker(is_local=is_local, budget_wei=parsed.job.budget_wei)
     variables = dict(os.environ, SWARM_LAUNCH=json.dumps(launch))
     variables["PYTHONPATH"] = os.pathsep.join(filter(None, (str(Path(__file__).with_name("startup")), python_path)))
     if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known

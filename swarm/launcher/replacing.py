@@ -15,11 +15,12 @@ from types import ModuleType
 from typing import Any, cast
 
 from swarm.dropin.executor import ProcessPoolExecutor
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS, parse_options
 from swarm.dropin.places import INTERPRETER_VARIABLES
 from swarm.dropin.process_pool import Pool
-from swarm.dropin.routes import NOTICES
 from swarm.dropin.runner import is_child
+from swarm.launcher.dry_run import list_and_exit
 from swarm.launcher.proxy import Proxy
 from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import replace_connections
@@ -39,6 +40,8 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     """
     if "SWARM_LAUNCH_CHILD" in os.environ:  # a process of the local swarm needs only the modules
         return
+    if "address" not in launch:
+        list_and_exit(launch["options"]["files"])
     INTERPRETER_VARIABLES.update(variables, SWARM_LAUNCH_CHILD="1")
     DEFAULTS.update(launch["options"])
     broker = Proxy(launch["address"], 0)

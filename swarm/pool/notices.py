@@ -5,12 +5,14 @@ from __future__ import annotations
 import collections
 import logging
 import os
+import tempfile
 import textwrap
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Kind
+from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, Kind
+from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.secrets import find_secret_files
 from swarm.formatting.terminal import escape_text
@@ -39,7 +41,7 @@ _log = logging.getLogger("swarm.pool")
 
 
 class Notices:
-    """The messages that one pool has logged. ``remedies`` replace those of ``Pool``."""
+    """The messages that one pool has logged. ``remedies`` replace those of ``Pool``, and may name a ``{path}``."""
 
     def __init__(self, remedies: Mapping[Kind, str] | None = None) -> None:
         self._remedies: Final = remedies or {}
@@ -100,7 +102,19 @@ class Notices:
         for kind, names in new.items():
             action, remedy = _TEXTS[kind]
             ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
-            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{self._remedies.get(kind, remedy)}")
+            remedy = self._remedies.get(kind, remedy).replace("{path}", shell.quote(_choose_shared_path(names[0])))
+            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
+
+
+def _choose_shared_path(name: str) -> str:
+    """Return the value of ``--files`` that covers a file and others like it, but not a whole home directory."""
+    if name.startswith(TEMPORARY):
+        return "DIRECTORY"
+    if not os.path.isabs(name):
+        return name.partition("/")[0]
+    parent = os.path.dirname(name)
+    is_too_wide = Path.home().is_relative_to(parent) or parent == tempfile.gettempdir()
+    return name if is_too_wide or os.path.isdir(name) else parent
 
 
 def warn_of_secrets(path: Path) -> None:

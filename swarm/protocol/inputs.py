@@ -7,14 +7,15 @@ from typing import Annotated, Final, Self
 
 from msgspec import Meta
 
+from swarm.content import trees
+from swarm.content.cid import LEAF_BYTES
 from swarm.model import Cid
 from swarm.protocol.signing import sign, verify
 from swarm.wire import MAX_CONTENTS_PER_CALL, CidText, Count, Request, Response
 
 __all__: list[str] = []
 
-#: It fits in a worker's default ``--max-disk``.
-MAX_INPUT_BYTES: Final = 8 * 1000**3
+MAX_INPUT_BYTES: Final = trees.MAX_INPUT_BYTES
 
 #: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.
 PERMIT_TTL_S: Final = 120
@@ -30,6 +31,8 @@ class InputBlocks(Request, frozen=True):
     cids: Annotated[tuple[CidText, ...], Meta(min_length=1, max_length=MAX_CONTENTS_PER_CALL)]
     #: The number of this input's leaves that earlier responses listed as missing.
     missing_count: Count = 0
+    #: The average size of the leaves, from which the root estimates the space that they need.
+    leaf_bytes: Annotated[int, Meta(ge=0, le=LEAF_BYTES)] = LEAF_BYTES
 
 
 class MissingBlocks(Response, frozen=True):

@@ -88,7 +88,7 @@ def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
         scratch_bytes=(limits.memory_bytes or 0) // 2,
     )
     sandbox.check()
-    return sandbox
+    return sandbox.add_overlay()
 
 
 def _resolve_grant(grant: str) -> str:

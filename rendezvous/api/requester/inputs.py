@@ -16,8 +16,9 @@ __all__: list[str] = []
 async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
     """Upload blocks of a job's input.
 
-    The body is a CAR file. The input is a UnixFS file with 1 MiB raw leaves. Send each node with or after the blocks
-    that it links to. The input is complete once its root block has been accepted, and is kept until the job is deleted.
+    The body is a CAR file. The input is a UnixFS file with raw leaves of up to 1 MiB. Send each node with or after the
+    blocks that it links to. The input is complete once its root block has been accepted, and is kept until the job is
+    deleted.
     """
     owner = await _find_owner(server, call)
     if isinstance(owner, Refusal):
@@ -37,7 +38,7 @@ async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBl
     missing = await server.inputs.reuse(call.path("id"), owner, call.path("cid"), call.body.cids)
     if isinstance(missing, Refusal):
         return missing
-    leaves = call.body.missing_count + len(missing)
+    leaves = (call.body.missing_count + len(missing)) * call.body.leaf_bytes // LEAF_BYTES
     refusal = await server.inputs.check_limit(owner, leaves)
     refusal = refusal or await server.inputs.check_space(call.path("id"), leaves * LEAF_BYTES)
     return refusal or MissingBlocks(tuple(missing))

@@ -17,6 +17,7 @@ from cachetools import LRUCache
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
+from swarm.content.layout import LAYOUT_LABEL, read_layout
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed, Tools
@@ -29,7 +30,7 @@ from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
-from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory
+from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, Sandbox
@@ -39,6 +40,7 @@ from swarm.worker.inputs.trees import delete_tree, measure_tree
 __all__: list[str] = []
 
 _BUNDLE_NAME: Final = "bundle"
+_SNAPSHOT_NAME: Final = "files"
 #: A pool limits the files. The lock, the directories and the archive's headers need some more.
 _MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES * 11 // 10
 
@@ -65,6 +67,8 @@ class CodeExecutor(FunctionExecutor):
     ) -> None:
         super().__init__(UNKNOWN_VERSION, children)
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in list_versions(variables))
+        if sandbox is not None:
+            labels += (LAYOUT_LABEL,)
         self.family = attrs.evolve(self.family, labels=labels)
         self._sandbox: Final = sandbox
         self._senders: Final = senders
@@ -102,17 +106,22 @@ class CodeExecutor(FunctionExecutor):
             raise TaskFailed(Reason.WORKER_DECLINED, "this worker does not accept your code", retryable=True)
         if any(one.code is None or one.local is not None for one in filter(None, (call, call.initializer))):
             raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {task.kind} must have code")
+        if _get_code(call).snapshot is not None and self._sandbox is None:
+            raise TaskFailed(Reason.WORKER_DECLINED, "shared files need a worker with a sandbox", retryable=True)
         if call.resources and call.resources.gpus and self._sandbox and GPU not in self._sandbox.grants:
             raise TaskFailed(Reason.WORKER_DECLINED, "this worker grants sent code no GPU", retryable=True)
 
     async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
-        bundle = _get_code(call).bundle
+        code = _get_code(call)
+        snapshot = None
+        if code.snapshot is not None:
+            snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
         environment = await self._open_environment(call, task, tools, held)
         return Needs(
             function=call.function,
             resources=call.resources,
-            owner=f"{task.job} {bundle.cid} {environment.build_id} {call.relays_output}",
-            start_guest=partial(self._start_child, call, environment, tools),
+            owner=f"{task.job} {code.bundle.cid} {snapshot} {environment.build_id} {call.relays_output}",
+            start_guest=partial(self._start_child, call, environment, snapshot, tools),
         )
 
     async def _open_environment(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Environment:
@@ -145,22 +154,27 @@ class CodeExecutor(FunctionExecutor):
         return environment
 
     async def _start_child(
-        self, call: Call, environment: Environment, tools: Tools, variables: Mapping[str, str]
+        self, call: Call, environment: Environment, snapshot: Path | None, tools: Tools, variables: Mapping[str, str]
     ) -> ChildProcess:
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
         if (seed := _get_code(call).hash_seed) is not None:
             variables = {**variables, "PYTHONHASHSEED": str(seed)}
-        create = GuestProcess if self._sandbox is None else partial(SandboxedProcess, self._sandbox)
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
+            layout = await trio.to_thread.run_sync(read_layout, tree)
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
+        arguments = (directory, environment, {**owners, **variables}, RelayCapture() if call.relays_output else None)
         try:
-            child = create(
-                directory, environment, {**owners, **variables}, RelayCapture() if call.relays_output else None
-            )
-        except OSError:
+            if self._sandbox is None:
+                child = GuestProcess(*arguments)
+            else:
+                layers = None
+                if layout is not None:
+                    layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
+                child = SandboxedProcess(self._sandbox, *arguments, layers=layers)
+        except BaseException:
             delete_tree(directory)
             raise
-        child.held.update((environment.path, tree))
+        child.held.update(filter(None, (environment.path, tree, snapshot)))
         self._children.watch.add(child)
         try:
             await child.start()
@@ -213,4 +227,5 @@ def _read_lock(tree: Path, python: Python) -> Plan:
         raise MalformedInput(f"it must have the file {LOCK_FILE} and the directory {CODE_DIRECTORY}")
     if file.stat().st_size > MAX_LOCK_BYTES:
         raise MalformedInput(f"its lock exceeds {format_bytes(MAX_LOCK_BYTES)}")
+    read_layout(tree)  # raises if it is invalid
     return Plan(python, list_requirements(msgspec.json.decode(file.read_bytes(), type=Lock), python.version))

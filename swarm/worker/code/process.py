@@ -25,12 +25,13 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
-from swarm.executors.base import TaskFailed
+from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, SNAPSHOT_LAYER, Layout
+from swarm.executors.base import TaskFailed, Tools
 from swarm.functions.children import import_functions
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.interpreter import Interpreter
 from swarm.functions.launchers import launch_own
-from swarm.functions.messages import Request, Setup
+from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.model import Reason
@@ -43,6 +44,7 @@ from swarm.worker.code.sandbox import (
     OWN_DIRECTORIES,
     RUNTIME,
     SCRATCH,
+    Layers,
     Sandbox,
     list_loader_variables,
 )
@@ -169,8 +171,12 @@ class SandboxedProcess(GuestProcess):
         environment: Environment,
         variables: Mapping[str, str],
         capture: RelayCapture | None,
+        *,
+        layers: Layers | None = None,
     ) -> None:
         self._sandbox: Final = sandbox
+        self._layers: Final = layers
+        self._has_many_files = False
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
         super().__init__(directory, environment, variables, capture)
@@ -178,13 +184,15 @@ class SandboxedProcess(GuestProcess):
     def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
         runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())
         mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
-        command = self._sandbox.build_command(environment.python, runtime, mounts)
+        command = self._sandbox.build_command(environment.python, runtime, mounts, self._layers)
         return FILES, Interpreter((*command, str(ENVIRONMENT / "bin" / "python")), (str(RUNTIME),)), SCRATCH[0]
 
     async def start(self) -> None:
         await super().start()
         try:
             init = psutil.Process(self.launched_pid).children()[0]
+            if self._layers is not None and self._sandbox.has_overlay:  # that has its own namespace
+                init = init.children()[0]
             python = init.children()[0]
             self.pid = python.pid
             self._root = os.open(f"/proc/{init.pid}/root", os.O_PATH | os.O_DIRECTORY)
@@ -206,14 +214,23 @@ class SandboxedProcess(GuestProcess):
     def prepare_directory(self) -> None:
         """Return no directory for a call, because only the child may write to its scratch space."""
 
+    async def finish_call(self, response: Response, tools: Tools) -> None:
+        self._has_many_files = response.is_crowded
+        if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
+            with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
+                await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
+
     def measure_scratch(self) -> int:
         if self._root is None:
             return 0
-        usages = (os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in SCRATCH)
+        directories = SCRATCH if self._layers is None else ("/", SCRATCH[1])
+        usages = (os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in directories)
         return sum((usage.f_blocks - usage.f_bfree) * usage.f_frsize for usage in usages)
 
     @property
     def is_crowded(self) -> bool:
+        if self._has_many_files:
+            return True
         threads = sum(1 for _ in glob.iglob(f"/proc/self/fd/{self._root}/proc/[0-9]*/task/*"))
         return threads > MAX_PROCESSES / 2 or self.measure_scratch() > self._sandbox.scratch_bytes / 2
 
@@ -264,6 +281,28 @@ def create_directory(parent: Path, bundle: Path) -> Path:
         delete_tree(directory)
         raise
     return directory
+
+
+def create_layers(directory: Path, layout: Layout, snapshot: Path | None) -> Layers:
+    """Add the caller's layout to a child's directory."""
+    (directory / LAYOUT_FILE).write_bytes(layout.encode())
+    code = directory / "layer"
+    mount_point = directory / "mount"
+    code.mkdir()
+    mount_point.mkdir()
+    for root, names in layout.code.items():
+        for name in names:
+            target = Path(f"{code}{root}", name)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            with contextlib.suppress(FileExistsError):  # it is imported under two names
+                os.link(directory / CODE_DIRECTORY / name, target)
+    claimed = [*layout.shared, *layout.links, *layout.list_code_files()]
+    if not os.path.isdir(layout.directory):
+        claimed.append(layout.directory)
+    lower = {CODE_LAYER: code}
+    if snapshot is not None:
+        lower[SNAPSHOT_LAYER] = snapshot
+    return Layers(lower, mount_point, claimed)
 
 
 def _link(source: Path, target: Path) -> None:

@@ -6,19 +6,21 @@ import contextlib
 import os
 import socket
 import zlib
+from pathlib import Path
 from typing import Final, Protocol
 
 import msgspec
 import trio
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from swarm.content.call_reports import decode_report, encode_report
 from swarm.content.cid import LEAF_BYTES, raw_cid
-from swarm.content.manifest import RelayedOutput
+from swarm.content.manifest import MAX_OUTPUT_BLOCKS, Relayed, RelayedOutput
 from swarm.content.transcripts import MAX_PIECE_BYTES, Channel, NewOutput, Piece, Transcript
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.executors.base import Tools
 from swarm.executors.details import clean
+from swarm.formatting.sizes import format_bytes
 from swarm.functions.interpreter import Streams
 from swarm.functions.output import PIPE_BYTES
 from swarm.model import TaskId
@@ -50,6 +52,7 @@ class Relay:
         self._api: Final = api
         self._task: Final = task
         self._sent_bytes: Final = dict.fromkeys(Channel, 0)
+        self._changes: Relayed | None = None
 
     async def send_live(self) -> None:
         """Send new output until cancelled. After a refusal, empty requests find out when to continue."""
@@ -78,19 +81,30 @@ class Relay:
                 pieces.append(Piece(channel, start, bytes(data[start:end])))
         return tuple(pieces)
 
+    async def add_changes(self, archive: Path, tools: Tools, *, has_failed: bool) -> None:
+        """Store the archive of the changes to the shared files."""
+        max_bytes = MAX_OUTPUT_BLOCKS * LEAF_BYTES if has_failed else MAX_INLINE_BYTES
+        data = await trio.to_thread.run_sync(_read_if_small, archive, max_bytes)
+        if not has_failed:
+            self._changes = Relayed(content=await tools.store_file(archive)) if data is None else Relayed(inline=data)
+        elif data is None:
+            self._changes = Relayed(problem=f"a call that raises can return at most {format_bytes(max_bytes)}")
+        else:
+            self._changes = await self._upload(data)
+
     async def store(self, tools: Tools) -> RelayedOutput | None:
         """Return the output for a manifest, if there is any."""
         data = await self._take_compressed()
         if len(data) > MAX_INLINE_BYTES:
-            return RelayedOutput(content=await tools.store(data))
-        return RelayedOutput(inline=data) if data else None
+            return RelayedOutput(content=await tools.store(data), changes=self._changes)
+        return RelayedOutput(inline=data, changes=self._changes) if data or self._changes else None
 
     async def add_to_report(self, text: str) -> str:
         """Return a failure's report with the output. A failure has no stored content, so large output is uploaded."""
         report = decode_report(text)
         data = await self._take_compressed()
         if len(data) <= MAX_INLINE_BYTES:
-            whole = msgspec.json.encode(replace(report, relayed=RelayedOutput(inline=data)))
+            whole = msgspec.json.encode(replace(report, relayed=RelayedOutput(inline=data, changes=self._changes)))
             if len(whole) <= MAX_REPORT_BYTES:
                 return whole.decode()
         return encode_report(
@@ -99,7 +113,7 @@ class Relay:
             differences=report.differences,
             undone=report.undone,
             environment=report.environment,
-            relayed=await self._upload(data),
+            relayed=RelayedOutput(**asdict(await self._upload(data)), changes=self._changes),
         )
 
     async def _take_compressed(self) -> bytes:
@@ -111,14 +125,14 @@ class Relay:
             return zlib.compress(data)
         return await trio.to_thread.run_sync(zlib.compress, data, zlib.Z_BEST_SPEED)
 
-    async def _upload(self, data: bytes) -> RelayedOutput:
+    async def _upload(self, data: bytes) -> Relayed:
         blocks = [data[start : start + LEAF_BYTES] for start in range(0, len(data), LEAF_BYTES)]
         try:
             for block in blocks:
                 await self._upload_block(block)
         except (ApiError, ApiUnreachable) as exc:
-            return RelayedOutput(problem=clean(f"its worker could not upload it: {exc}"))
-        return RelayedOutput(blocks=tuple(map(raw_cid, blocks)))
+            return Relayed(problem=clean(f"its worker could not upload it: {exc}"))
+        return Relayed(blocks=tuple(map(raw_cid, blocks)))
 
     async def _upload_block(self, block: bytes) -> None:
         deadline = trio.current_time() + PATIENCE_S
@@ -127,6 +141,13 @@ class Relay:
                 return await self._api.upload_output(self._task, block)
             await trio.sleep(RETRY_S)
         return await self._api.upload_output(self._task, block)
+
+
+def _read_if_small(path: Path, max_bytes: int) -> bytes | None:
+    if not path.is_file() or path.stat().st_size > max_bytes:
+        return None
+    with path.open("rb") as file:
+        return file.read(max_bytes)
 
 
 class RelayCapture:

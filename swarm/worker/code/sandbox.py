@@ -6,12 +6,14 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from pathlib import Path, PurePosixPath
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path, PurePath, PurePosixPath
 from typing import Final
 
 import attrs
 
+from swarm.content.layout import CODE_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
@@ -47,8 +49,28 @@ _ISOLATION: Final = (
     *("--unshare-all", "--unshare-user", "--disable-userns", "--cap-drop", "ALL"),
     *("--die-with-parent", "--new-session", "--hostname", "sandbox", "--proc", "/proc", "--dev", "/dev"),
 )
+#: It runs in an outer namespace, because bubblewrap's own overlays need 0.11, and their size cannot be limited.
+_MOUNT_OVERLAY: Final = (
+    'PATH=/usr/bin:/bin mount -n -t overlay -o "userxattr,lowerdir=$0,upperdir=upper,workdir=work" overlay root'
+    ' && exec "$@"'
+)
 _CHECK_TIMEOUT_S: Final = 60.0
 _WAIVER_HINT: Final = "to give requesters all of this user's access instead, add --sandbox off"
+
+
+@attrs.frozen
+class Layers:
+    """The parts of a writable root directory with a caller's layout.
+
+    Attributes:
+        lower: The worker's directory for each of the sandbox's lower layers, uppermost first.
+        mount_point: An empty directory.
+        claimed: The caller's files and directories. They hide the worker's own.
+    """
+
+    lower: Mapping[str, Path]
+    mount_point: Path
+    claimed: Sequence[str] = ()
 
 
 @attrs.frozen(kw_only=True)
@@ -59,11 +81,13 @@ class Sandbox:
         grants: The values of ``--grant``.
         data: The worker's data directory. It stays hidden even within a granted directory.
         scratch_bytes: The size of each scratch directory.
+        has_overlay: Without an overlay, each process copies its lower layers.
     """
 
     grants: tuple[str, ...] = ()
     data: Path | None = None
     scratch_bytes: int = 1_000_000
+    has_overlay: bool = False
 
     def check(self) -> None:
         """Raise ``ConfigurationError`` unless a child can start in this sandbox."""
@@ -72,11 +96,7 @@ class Sandbox:
         if shutil.which("bwrap") is None:
             hint = f"install the package, for example with: sudo apt install bubblewrap\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
-        program = f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child"
-        command = [*self.build_command(BASE_PYTHON, list_runtime()), BASE_PYTHON.executable, "-I", "-S", "-c", program]
-        done = subprocess.run(
-            command, env=list_loader_variables(), capture_output=True, timeout=_CHECK_TIMEOUT_S, check=False
-        )
+        done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child")
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
             raise ConfigurationError(
@@ -85,8 +105,27 @@ class Sandbox:
                 f"restrict; see docs/sent-code.md\n{_WAIVER_HINT}",
             )
 
+    def add_overlay(self) -> Sandbox:
+        """Return a sandbox with an overlay if that works here. An upper layer in memory needs Linux 6.6."""
+        sandbox = attrs.evolve(self, has_overlay=True)
+        with tempfile.TemporaryDirectory() as lower, tempfile.TemporaryDirectory() as mount_point:
+            os.mkdir(f"{lower}/old")
+            program = f"import os; os.rmdir('old'); os.mkdir('old'); assert os.listxattr('{UPPER_LAYER}/old')"
+            done = sandbox._try(program, Layers({CODE_LAYER: Path(lower)}, Path(mount_point)))
+        return self if done.returncode else sandbox
+
+    def _try(self, program: str, layers: Layers | None = None) -> subprocess.CompletedProcess[bytes]:
+        command = self.build_command(BASE_PYTHON, list_runtime(), layers=layers)
+        command += [BASE_PYTHON.executable, "-I", "-S", "-c", program]
+        variables = list_loader_variables()
+        return subprocess.run(command, env=variables, capture_output=True, timeout=_CHECK_TIMEOUT_S, check=False)
+
     def build_command(
-        self, python: Python, runtime: Sequence[Path], mounts: Sequence[tuple[Path, PurePosixPath]] = ()
+        self,
+        python: Python,
+        runtime: Sequence[Path],
+        mounts: Sequence[tuple[Path, PurePosixPath]] = (),
+        layers: Layers | None = None,
     ) -> list[str]:
         """Return the arguments that precede a command.
 
@@ -94,17 +133,15 @@ class Sandbox:
             python: The interpreter that it may run.
             runtime: The modules that a child needs.
             mounts: Further read-only directories.
+            layers: By default, the root directory is read-only.
         """
-        command = [str(shutil.which("bwrap")), *_ISOLATION]
-        for directory in SCRATCH:
-            command += ["--size", str(self.scratch_bytes), "--tmpfs", str(directory)]
+        command = [*self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
         for name in OWN_DIRECTORIES.values():
             command += ["--dir", str(SCRATCH[0] / name)]
+        claimed = () if layers is None else layers.claimed
         for path in self._list_shared_paths(python):
-            command += ["--ro-bind-try", path, path]
-            if self.data is not None and self.data.is_relative_to(real := os.path.realpath(path)):
-                hidden = os.path.join(path, self.data.relative_to(real))
-                command += ["--tmpfs", hidden, "--remount-ro", hidden]
+            if not (path in self.grants and find_root(path, claimed)):
+                command += self._mount_shared(path, claimed)
         for source in runtime:
             command += ["--ro-bind", str(source), str(RUNTIME / source.name)]
         for source, target in mounts:
@@ -116,7 +153,53 @@ class Sandbox:
         if GPU in self.grants:
             for device in Path("/dev").glob("nvidia*"):
                 command += ["--dev-bind", str(device), str(device)]
-        return [*command, "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", "/", "--"]
+        if layers is None:
+            command += ["--remount-ro", "/"]
+        return [*command, "--remount-ro", "/dev", "--chdir", "/", "--"]
+
+    def _mount_scratch(self, directory: PurePath) -> list[str]:
+        return ["--size", str(self.scratch_bytes), "--tmpfs", str(directory)]
+
+    def _mount_root(self, layers: Layers | None) -> list[str]:
+        bwrap = str(shutil.which("bwrap"))
+        if layers is None:
+            return [bwrap, *self._mount_scratch(SCRATCH[0])]
+        if self.has_overlay:
+            command = [bwrap, *self._mount_overlay(layers), bwrap, "--uid", str(os.getuid()), "--gid", str(os.getgid())]
+            command += ["--bind", f"{layers.mount_point}/root", "/"]
+            command += ["--ro-bind", f"{layers.mount_point}/upper", UPPER_LAYER]
+        else:
+            command = [bwrap, *self._mount_scratch(PurePath("/"))]
+        for layer, source in layers.lower.items():
+            command += ["--ro-bind", str(source), layer]
+        return command
+
+    def _mount_overlay(self, layers: Layers) -> list[str]:
+        top = layers.mount_point
+        command = ["--unshare-user", "--uid", "0", "--gid", "0", "--cap-add", "ALL", "--die-with-parent"]
+        command += ["--dev-bind", "/", "/", *self._mount_scratch(top), "--chdir", str(top)]
+        for name in ("root", "upper", "work"):
+            command += ["--dir", str(top / name)]
+        names = [os.path.basename(layer) for layer in layers.lower]
+        for name, source in zip(names, layers.lower.values(), strict=True):
+            command += ["--ro-bind", str(source), str(top / name)]
+        return [*command, "/bin/sh", "-c", _MOUNT_OVERLAY, ":".join(names)]
+
+    def _mount_shared(self, path: str, claimed: Sequence[str]) -> Iterator[str]:
+        """Yield the arguments that show one of the worker's paths, apart from its data and the claimed paths."""
+        real = os.path.realpath(path)
+        claimed = [one for one in claimed if find_root(one, [path])]
+        if not claimed:
+            yield from ("--ro-bind-try", path, path)
+            if self.data is not None and self.data.is_relative_to(real):
+                hidden = os.path.join(path, self.data.relative_to(real))
+                yield from ("--tmpfs", hidden, "--remount-ro", hidden)
+        elif path not in claimed and os.path.isdir(path) and Path(real) != self.data:
+            for child in Path(path).iterdir():
+                if not child.is_symlink():
+                    yield from self._mount_shared(str(child), claimed)
+                elif not any(find_root(one, [str(child)]) for one in claimed):  # a mount would expose its target
+                    yield from ("--symlink", os.readlink(child), str(child))
 
     def _list_shared_paths(self, python: Python) -> Iterator[str]:
         """Yield the paths that are the same inside and outside."""

@@ -74,6 +74,12 @@ class BlockFile:
             if await trio.to_thread.run_sync(self._read, cid, leaf.offsets) is not None:
                 self.missing.discard(cid)
 
+    async def copy_from(self, other: BlockFile) -> None:
+        """Take the missing leaves that another file has, such as an earlier version of this one."""
+        for cid in other.leaves.keys() & self.missing:
+            if (data := await other.read(cid)) is not None:
+                await self.write(cid, data)
+
     async def read(self, cid: Cid) -> bytes | None:
         """Return a leaf, or None if it is missing or damaged."""
         if cid not in self.leaves or cid in self.missing:

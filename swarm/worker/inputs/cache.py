@@ -149,6 +149,9 @@ class InputCache:
         entry = self._entries.get(cid)
         return None if entry is None else entry.file
 
+    def list_files(self) -> list[BlockFile]:
+        return [entry.file for entry in self._entries.values() if entry.file is not None]
+
     def measure(self, ref: ContentRef) -> int:
         """Return the space that an input is known to need."""
         entry = self._entries.get(ref.cid)

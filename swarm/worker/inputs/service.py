@@ -82,6 +82,8 @@ class Inputs:
         """Yield a read-only path to one of a task's inputs. See ``InputCache.open``."""
         with contextlib.suppress(msgspec.ValidationError):  # the root rejects a task that calls no function
             self._cache.check_size(sum(map(self._cache.measure, msgspec.convert(task.spec, Call).inputs)))
+        if is_directory:
+            self._cache.check_size(ref.size_bytes * 3 // 2)  # the unpacked files need room too
         source = RootSource(self._api, task.id, ref, self._requests)
         if ref.size_bytes > LEAF_BYTES or ref.cid in self._cache:  # otherwise, downloading its only block is the check
             await self._approve(task.job, source)
@@ -97,4 +99,8 @@ class Inputs:
             self._track(job, [source.ref.cid])
 
     async def _download(self, file: BlockFile, source: RootSource) -> None:
-        await Download(file, source, self._get_peers, self._traffic, self._on_received).run()
+        if len(file.leaves) > 1:
+            for other in self._cache.list_files():
+                await file.copy_from(other)
+        if file.missing:
+            await Download(file, source, self._get_peers, self._traffic, self._on_received).run()

@@ -1,16 +1,20 @@
-"""A directory input, unpacked from its archive. All functions block."""
+"""A directory input or a snapshot of shared files, unpacked from its archive. All functions block."""
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shutil
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from swarm.content.cid import LEAF_BYTES
-from swarm.content.trees import Member, measure_member, read_members
+from swarm.content.file_archive import Action, Stored, is_file_archive, read_archive, write_file
+from swarm.content.trees import MAX_MEMBERS, Member, measure_member, read_members
+from swarm.errors import MalformedInput
 
 __all__: list[str] = []
 
@@ -35,7 +39,11 @@ def measure_tree(archive: Path) -> int:
         MalformedInput: The archive is invalid.
     """
     with archive.open("rb") as file:
-        return measure_member(0) + sum(measure_member(member.size_bytes) for member in read_members(file))
+        if is_file_archive(archive):
+            sizes = (0 if stored is None else stored.entry.size_bytes for _, stored in _read_snapshot(file))
+        else:
+            sizes = (member.size_bytes for member in read_members(file))
+        return measure_member(0) + sum(map(measure_member, sizes))
 
 
 def measure_directory(directory: Path) -> int:
@@ -71,10 +79,14 @@ class Tree:
 
     def __init__(self, archive: Path, path: Path) -> None:
         self.path = path
-        self._member_count = _unpack(archive, path)
-        self._digest = _digest_tree(path)
         self._is_modified = False
-        self._check_at = 0.0
+        if is_file_archive(archive):
+            _unpack_snapshot(archive, path)
+            self._check_at = math.inf  # only sandboxes see it, and they cannot write to it
+        else:
+            self._member_count = _unpack(archive, path)
+            self._digest = _digest_tree(path)
+            self._check_at = 0.0
 
     def is_modified(self) -> bool:
         """Return whether a change has been found."""
@@ -117,6 +129,35 @@ def _unpack(archive: Path, directory: Path) -> int:
     for path in directories:
         os.chmod(path, 0o500)
     return count
+
+
+def _unpack_snapshot(archive: Path, directory: Path) -> None:
+    directory.mkdir(parents=True)
+    with archive.open("rb") as file:
+        for path, stored in _read_snapshot(file):
+            if stored is None:
+                os.mkdir(f"{directory}{path}")
+            else:
+                write_file(stored, f"{directory}{path}")
+
+
+def _read_snapshot(archive: BinaryIO) -> Iterator[tuple[str, Stored | None]]:
+    """Yield the path of each file with its entry, after that of each new directory with None."""
+    directories = {"/"}
+    for stored in read_archive(archive, MAX_MEMBERS):
+        path = stored.entry.path
+        is_file = stored.entry.action is Action.FILE
+        parent = os.path.dirname(path) if is_file else path
+        new = []
+        while parent not in directories:
+            directories.add(parent)
+            new.append(parent)
+            parent = os.path.dirname(parent)
+        if len(directories) > MAX_MEMBERS:
+            raise MalformedInput(f"there are more than {MAX_MEMBERS:,} directories")
+        yield from ((directory, None) for directory in reversed(new))
+        if is_file:
+            yield path, stored
 
 
 def _write_file(archive: BinaryIO, member: Member, path: bytes) -> None:

@@ -280,7 +280,9 @@ async def test_jobs_with_sent_code_keep_their_children_on_one_core():
         return ChildProcess(partial(launch_own, os.environ))
 
     started = []
-    async with open_children([SAMPLES], 1, {**os.environ, "CUDA_VISIBLE_DEVICES": ""}, limits=Limits(memory_bytes=10**9)) as children:
+    async with open_children(
+        [SAMPLES], 1, {**os.environ, "CUDA_VISIBLE_DEVICES": ""}, limits=Limits(memory_bytes=10**9)
+    ) as children:
         for job in "ababca":
             async with children.borrow(Needs(function="f", owner=job, start_guest=start_guest)) as child:
                 if child.owner is None:

@@ -30,9 +30,10 @@ from swarm.crawler.outputs.markdown.documents import (
     read_url,
 )
 from swarm.crawler.outputs.markdown.links import find_path, list_fragments, rewrite_links, to_key
-from swarm.crawler.outputs.markdown.names import EXTENSION, fold, list_names, split_url
+from swarm.crawler.outputs.markdown.names import EXTENSION, list_names, split_url
 from swarm.errors import BadRun, ConfigurationError
 from swarm.formatting.counts import number_of
+from swarm.formatting.file_names import fold
 from swarm.storage.outfile import open_outfile, translate_write_errors
 from swarm.urls.canonical import sort_parameters
 

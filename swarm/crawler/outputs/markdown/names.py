@@ -14,6 +14,8 @@ from itertools import count
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from swarm.formatting.file_names import fold, is_instruction_name
+
 __all__: list[str] = []
 
 EXTENSION: Final = ".md"
@@ -23,11 +25,6 @@ _MAX_NAME_BYTES: Final = 120
 _MAX_DIRECTORY_BYTES: Final = 400
 _PAGE_EXTENSION: Final = re.compile(r"\.(?:[sx]?html?|php|aspx?|jsp|md)\Z", re.IGNORECASE)
 _WINDOWS_DEVICE: Final = re.compile(r"(?:con|prn|aux|nul|(?:com|lpt)[0-9¹²³])(?=\.|\Z)", re.IGNORECASE)
-#: The folded stems of instruction files. Case is ignored, because it is on macOS and Windows.
-_INSTRUCTION_STEM: Final = re.compile(
-    r"(?:agents?|claude|codebuddy|codex|copilot-instructions|crush|gemini|iflow|opencode|qwen|replit|skill|warp)"
-    r"(?:\.local|\.override)?|.+\.(?:agent|chatmode|instructions|prompt)"
-)
 
 
 def split_url(url: str, *, with_host: bool) -> tuple[list[str], str]:
@@ -39,7 +36,7 @@ def split_url(url: str, *, with_host: bool) -> tuple[list[str], str]:
         if (size_bytes := size_bytes + len(name.encode()) + 1) <= _MAX_DIRECTORY_BYTES:
             directories.append(name + "_" * fold(name).endswith(EXTENSION))  # such a name is for a file
     stem = _clean((_PAGE_EXTENSION.sub("", last) or "index") + (parts.query and f"_{parts.query}"))
-    if _INSTRUCTION_STEM.fullmatch(fold(stem)):
+    if is_instruction_name(stem + EXTENSION):
         stem += "_"
     return directories, stem
 
@@ -50,11 +47,6 @@ def list_names(stem: str, url: str) -> Iterator[str]:
     stem += "-" + hashlib.sha256(url.encode()).hexdigest()[:8]
     yield stem + EXTENSION
     yield from (f"{stem}-{number}{EXTENSION}" for number in count(2))
-
-
-def fold(path: str) -> str:
-    """Return a key that is equal for paths that some file system treats as the same."""
-    return unicodedata.normalize("NFKC", path.upper().casefold())
 
 
 def _clean(segment: str) -> str:

@@ -1,0 +1,186 @@
+"""The format in which a program's shared files travel, in both directions.
+
+An archive is a sequence of entries. Each has four bytes with the length of its header, the header in MessagePack, and
+its content. A *snapshot* has all shared files, an *update* has the caller's later changes, and a task returns the
+changes of its calls. Neither side trusts the other's archives.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import IO, Annotated, Final, NamedTuple
+
+import msgspec
+
+from swarm.errors import MalformedInput
+
+__all__: list[str] = []
+
+#: The limit on the files and directories that one task changes.
+MAX_CHANGES: Final = 100_000
+PIECE_BYTES: Final = 1024 * 1024
+#: An append names the version that it continues by this much of its end.
+_TAIL_BYTES: Final = 4096
+_LENGTH_BYTES: Final = 4
+_MAX_HEADER_BYTES: Final = 8192
+#: With the worker's own directory, a path must stay below Linux's limit of 4,096 bytes.
+MAX_PATH_BYTES: Final = 2048
+#: Deleting a tree is recursive.
+MAX_DEPTH: Final = 100
+_MAX_NAME_BYTES: Final = 255
+
+_Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class Action(enum.IntEnum):
+    """What an entry says about its path."""
+
+    FILE = 0
+    DIRECTORY = 1
+    DELETE = 2
+    APPEND = 3
+    #: A link or a special file, which is only named.
+    UNSUPPORTED = 4
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """The header of a file or a change. The fields after ``modified_ns`` are for a call's changes."""
+
+    raw_path: bytes
+    action: Action
+    size_bytes: _Number = 0
+    mode: Annotated[int, msgspec.Meta(ge=0, le=0o777)] = 0o644
+    #: In a call's changes, 0 stands for the time of their arrival, because a worker's clock may be wrong.
+    modified_ns: _Number = 0
+    #: The number of the call in its task, from 1. An initializer's changes return with the first task, under 0.
+    call: _Number = 0
+    #: The digest of the file that the call saw, if it saw one. For an append, it covers only the end.
+    old_digest: bytes | None = None
+    old_size_bytes: _Number = 0
+    #: The new content may depend on the old, so an equal change by another call is a lost update.
+    was_read: bool = False
+
+    @property
+    def path(self) -> str:
+        return os.fsdecode(self.raw_path)
+
+    def encode(self) -> bytes:
+        header = msgspec.msgpack.encode(self)
+        return len(header).to_bytes(_LENGTH_BYTES) + header
+
+
+class Stored(NamedTuple):
+    """An entry, and the place of its content in an open archive or in a file of its own."""
+
+    entry: Entry
+    source: IO[bytes] | str
+    offset: int = 0
+
+    def read(self) -> Iterator[bytes]:
+        if isinstance(self.source, str):
+            return read_file(self.source, self.offset, self.entry.size_bytes)
+        return _read_range(self.source, self.offset, self.entry.size_bytes)
+
+    def write_to(self, archive: IO[bytes]) -> None:
+        archive.write(self.entry.encode())
+        if self.entry.size_bytes:
+            archive.writelines(self.read())
+
+
+_ENTRIES: Final = msgspec.msgpack.Decoder(Entry)
+
+
+def read_archive(archive: IO[bytes], max_entries: int) -> Iterator[Stored]:
+    """Yield the entries of an archive, or raise ``MalformedInput``. Their paths are absolute and normalized."""
+    end = archive.seek(0, os.SEEK_END)
+    offset = 0
+    count = 0
+    while offset < end:
+        count += 1
+        if count > max_entries:
+            raise MalformedInput(f"there are more than {max_entries:,} files and directories")
+        archive.seek(offset)
+        length = int.from_bytes(archive.read(_LENGTH_BYTES))
+        try:
+            entry = _ENTRIES.decode(archive.read(min(length, _MAX_HEADER_BYTES)))
+        except (msgspec.DecodeError, RecursionError) as exc:
+            raise MalformedInput("a file's header is invalid") from exc
+        if not (entry.raw_path.startswith(b"/") and is_valid_path(entry.raw_path[1:])):
+            raise MalformedInput(f"the path {entry.path!r:.200} is invalid")
+        start = offset + _LENGTH_BYTES + length
+        offset = start + entry.size_bytes
+        if offset > end:
+            raise MalformedInput(f"the content of {entry.path!r:.200} is incomplete")
+        yield Stored(entry, archive, start)
+
+
+def is_file_archive(path: Path) -> bool:
+    """Return whether a file has this format, rather than that of ``swarm.content.trees``."""
+    with path.open("rb") as file:
+        start = file.read(_LENGTH_BYTES)
+    return not start or 0 < int.from_bytes(start) <= _MAX_HEADER_BYTES
+
+
+def is_valid_path(relative: bytes) -> bool:
+    names = relative.split(b"/")
+    if len(relative) > MAX_PATH_BYTES or len(names) > MAX_DEPTH or b"\0" in relative:
+        return False
+    return all(name not in (b"", b".", b"..") and len(name) <= _MAX_NAME_BYTES for name in names)
+
+
+def build_entry(path: str, mode: int, size_bytes: int, modified_ns: int) -> Entry:
+    """Return the entry for the results of ``stat``."""
+    if stat.S_ISREG(mode):
+        return Entry(os.fsencode(path), Action.FILE, size_bytes, mode & 0o777, max(0, modified_ns))
+    return Entry(os.fsencode(path), Action.DIRECTORY if stat.S_ISDIR(mode) else Action.UNSUPPORTED)
+
+
+def find_entry(path: str, root: str = "") -> Stored | None:
+    """Return what exists at a path below a directory. A link is not followed."""
+    try:
+        status = os.lstat(root + path)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return Stored(build_entry(path, status.st_mode, status.st_size, status.st_mtime_ns), root + path)
+
+
+def write_file(stored: Stored, path: str) -> None:
+    """Give a file on a worker the content, mode and time of an entry."""
+    with open(path, "wb") as file:
+        file.writelines(stored.read())
+        file.flush()
+        os.fchmod(file.fileno(), stored.entry.mode | stat.S_IRUSR)
+        os.utime(file.fileno(), ns=(stored.entry.modified_ns, stored.entry.modified_ns))
+
+
+def read_file(path: str, offset: int, size_bytes: int) -> Iterator[bytes]:
+    """Yield a range of a file in pieces, or raise ``OSError``."""
+    with open(path, "rb") as file:
+        yield from _read_range(file, offset, size_bytes)
+
+
+def _read_range(file: IO[bytes], offset: int, size_bytes: int) -> Iterator[bytes]:
+    for start in range(0, size_bytes, PIECE_BYTES):
+        wanted_bytes = min(PIECE_BYTES, size_bytes - start)
+        file.seek(offset + start)
+        piece = file.read(wanted_bytes)
+        if len(piece) < wanted_bytes:
+            raise OSError(f"{file.name} changed while it was being read")
+        yield piece
+
+
+def digest_pieces(pieces: Iterable[bytes]) -> bytes:
+    digest = hashlib.sha256()
+    for piece in pieces:
+        digest.update(piece)
+    return digest.digest()
+
+
+def digest_tail(path: str, end: int) -> bytes:
+    start = max(0, end - _TAIL_BYTES)
+    return digest_pieces(read_file(path, start, end - start))

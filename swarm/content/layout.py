@@ -1,0 +1,87 @@
+"""The paths of a drop-in's program, which its sandboxes reproduce. A bundle has them in ``LAYOUT_FILE``."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from swarm.content.file_archive import is_valid_path
+from swarm.errors import MalformedInput
+
+__all__: list[str] = []
+
+LAYOUT_FILE: Final = "layout.json"
+#: A worker has this label if it can reproduce a layout, which takes a sandbox.
+LAYOUT_LABEL: Final = "sandbox:files"
+#: In a sandbox: the layers of its root directory. The upper one has what was written, and exists only with an overlay.
+CODE_LAYER: Final = "/.swarm/code"
+SNAPSHOT_LAYER: Final = "/.swarm/snapshot"
+UPPER_LAYER: Final = "/.swarm/upper"
+#: A sandbox needs these directories for itself.
+RESERVED_PATHS: Final = ("/.swarm", "/dev", "/environment", "/proc", "/runtime", "/swarm", "/sys")
+#: It bounds the directories that a worker creates.
+_MAX_NAMES: Final = 200_000
+
+
+class Layout(msgspec.Struct, frozen=True, kw_only=True):
+    """Absolute paths on the caller's machine."""
+
+    #: The working directory.
+    directory: str
+    home: str
+    #: The files and directories that calls may read and write. None is a link, or is within another.
+    shared: tuple[str, ...] = ()
+    #: The links through which the caller has named those, and their targets.
+    links: dict[str, str] = {}
+    #: The directories of ``sys.path`` that have the program's modules, and the bundle's files that belong in each.
+    code: dict[str, list[str]] = {}
+
+    def list_code_files(self) -> list[str]:
+        return [os.path.join(root, name) for root, names in self.code.items() for name in names]
+
+    def list_paths(self) -> list[str]:
+        return [self.directory, self.home, *self.shared, *self.links, *self.list_code_files()]
+
+    def resolve(self, path: str) -> str:
+        """Return the absolute form of a path, without ``links``. This does not touch the disk."""
+        path = os.path.abspath(path)
+        if link := find_root(path, self.links):
+            return self.links[link] + path.removeprefix(link)
+        return path
+
+    def encode(self) -> bytes:
+        return json.dumps(msgspec.structs.asdict(self)).encode()  # msgspec refuses names that are not UTF-8
+
+
+def find_root(path: str, roots: Iterable[str]) -> str | None:
+    """Return the first of some normalized paths that is, or contains, another."""
+    for root in roots:
+        if path == root or path.startswith(root + "/"):
+            return root
+    return None
+
+
+def is_reproducible(path: str) -> bool:
+    if not path.startswith("/") or find_root(path, RESERVED_PATHS):
+        return False
+    return path == "/" or is_valid_path(os.fsencode(path[1:]))
+
+
+def read_layout(bundle: Path) -> Layout | None:
+    """Return the layout of an unpacked bundle if it has one, or raise ``MalformedInput``."""
+    if not (bundle / LAYOUT_FILE).is_file():
+        return None
+    try:
+        layout = msgspec.convert(json.loads((bundle / LAYOUT_FILE).read_bytes()), Layout)
+        paths = layout.list_paths()
+        is_valid = all(map(is_reproducible, paths)) and sum(path.count("/") for path in paths) <= _MAX_NAMES
+    except (ValueError, RecursionError, msgspec.ValidationError):
+        is_valid = False
+    if not is_valid or any(os.path.isabs(name) for names in layout.code.values() for name in names):
+        raise MalformedInput("its layout is invalid")
+    return layout

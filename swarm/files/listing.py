@@ -1,0 +1,105 @@
+"""The listing of the shared files. It reads no content."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from swarm.content.file_archive import Entry, build_entry
+from swarm.content.layout import Layout, find_root
+from swarm.content.trees import MAX_MEMBERS
+from swarm.errors import ConfigurationError
+from swarm.files.rules import ENVIRONMENT, check_private, is_environment
+from swarm.files.writing import STAGING_PREFIX, remove_abandoned
+
+__all__: list[str] = []
+
+#: Nobody misses these.
+_CLUTTER: Final = frozenset({"__pycache__", ".DS_Store", ".gitkeep", ".gitignore", ".ipynb_checkpoints"})
+
+
+class Stamp(NamedTuple):
+    """What changes with a file. All directories have the same stamp."""
+
+    mode: int
+    size_bytes: int = 0
+    modified_ns: int = 0
+    changed_ns: int = 0
+    inode: int = 0
+
+    def build_entry(self, path: str) -> Entry:
+        return build_entry(path, self.mode, self.size_bytes, self.modified_ns)
+
+
+DIRECTORY: Final = Stamp(stat.S_IFDIR)
+
+
+class Listing:
+    """The shared files at or below some paths. A link counts as a copy of its target, if that is shared too.
+
+    Attributes:
+        stamps: The files and directories.
+        withheld: The reason for each path that is not shared.
+    """
+
+    def __init__(self, layout: Layout, paths: Iterable[str]) -> None:
+        self.stamps: Final[dict[str, Stamp]] = {}
+        self.withheld: Final[dict[str, str]] = {}
+        self._layout: Final = layout
+        for path in paths:
+            self._add(path, os.path.basename(path), is_linked=False)
+
+    def _add(self, path: str, name: str, *, is_linked: bool) -> None:
+        if name in _CLUTTER or path in self._layout.links:
+            return
+        if name.startswith(STAGING_PREFIX):
+            remove_abandoned(path)
+            return
+        reason = None if path in self._layout.shared else check_private(name)
+        try:
+            reason = reason or self._add_allowed(path, is_linked=is_linked)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        except OSError as exc:
+            reason = f"it cannot be read ({exc.strerror})"
+        if reason is not None:
+            self.withheld[path] = reason
+
+    def _add_allowed(self, path: str, *, is_linked: bool) -> str | None:
+        """Add a path whose name is allowed, or return why it is withheld."""
+        status = os.lstat(path)
+        if stat.S_ISLNK(status.st_mode):
+            target = os.path.realpath(path)
+            may_loop = os.path.isdir(target) and (is_linked or find_root(path, [target]))
+            if may_loop or not self._is_shared(target):
+                return f"it links to {target}"
+            status = os.stat(path)
+            is_linked = True
+        if stat.S_ISREG(status.st_mode):
+            stamp = Stamp(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+            self.stamps[path] = stamp
+            return None
+        if not stat.S_ISDIR(status.st_mode):
+            return "it is not a regular file"
+        if is_environment(path):
+            return ENVIRONMENT
+        names = sorted(os.listdir(path))
+        if len(self.stamps) + len(names) >= MAX_MEMBERS:
+            message = f"with {path}, more than {MAX_MEMBERS:,} files and directories would be shared"
+            raise ConfigurationError(message, hint="name only the directories that calls need")
+        self.stamps[path] = DIRECTORY
+        for name in names:
+            self._add(f"{path}/{name}", name, is_linked=is_linked)
+        return None
+
+    def _is_shared(self, path: str) -> bool:
+        root = find_root(path, self._layout.shared)
+        if root is None or not os.path.exists(path):
+            return False
+        while path != root:
+            if check_private(os.path.basename(path)) or is_environment(path):
+                return False
+            path = os.path.dirname(path)
+        return True

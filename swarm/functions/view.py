@@ -1,0 +1,356 @@
+"""A sandboxed process's view of the shared files.
+
+Each call is a transaction. It starts from the caller's files as they were at its submission, and afterwards its changes
+are recorded and undone. An attempt whose result is lost therefore leaves nothing that another call could see.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import errno
+import fcntl
+import io
+import os
+import posix  # the observer has wrapped the functions of os
+import shutil
+import stat
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from swarm.content.file_archive import (
+    MAX_CHANGES,
+    Action,
+    Entry,
+    Stored,
+    digest_pieces,
+    digest_tail,
+    find_entry,
+    read_archive,
+    read_file,
+    write_file,
+)
+from swarm.content.layout import CODE_LAYER, RESERVED_PATHS, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
+
+__all__: list[str] = []
+
+_LOWER_LAYERS: Final = (CODE_LAYER, SNAPSHOT_LAYER)
+#: The upper layer is listed after every call, so a process is replaced once that has so many entries.
+_MAX_UPPER_ENTRIES: Final = 1500
+_MAX_REPORTED: Final = 100
+#: The clock for files lags behind the precise one.
+_TICK_NS: Final = 20_000_000
+
+Stamps = dict[str, tuple[int, ...]]
+
+
+class _Access(enum.Flag):
+    """The ways in which Python has opened a file during a call."""
+
+    UNKNOWN = 0
+    READ = enum.auto()
+    WRITE = enum.auto()
+    APPEND = enum.auto()
+
+
+class View:
+    """The files of this process.
+
+    Attributes:
+        is_importing: The program's modules are being imported.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        self.layout: Final = layout
+        self.is_importing = False
+        #: The directory below which everything appears that this process writes.
+        self._upper: Final = UPPER_LAYER if os.path.isdir(UPPER_LAYER) else ""
+        self._temporary: Final = os.environ["TMPDIR"]
+        self._changes_file: Final = f"{self._temporary}/.changes"
+        self._has_changes = False
+        #: The entries of each of the caller's updates, and of what the initializer has changed.
+        self._updates: dict[bytes | Path, list[Stored]] = {}
+        self._initialized: list[Stored] = []
+        #: The entries that take precedence over the lower layers.
+        self._overrides: dict[str, Stored] = {}
+        #: The files that stay open for writing between calls.
+        self._open: set[str] = set()
+        self._accesses: dict[str, _Access] = {}
+        self._lay_out()
+        self._stamps = self._list_upper()
+        self._skipped: Final = {self._temporary, *RESERVED_PATHS, *layout.shared, *_list_mount_points()}
+        self._unshared = self._list_unshared()
+        self._reported_count = 0
+        if layout.shared:
+            sys.addaudithook(self._audit)
+
+    @property
+    def is_crowded(self) -> bool:
+        return bool(self._upper) and len(self._stamps) > _MAX_UPPER_ENTRIES
+
+    def update(self, updates: Sequence[bytes | Path]) -> None:
+        """Show the snapshot with these updates."""
+        if list(updates) == list(self._updates):
+            return
+        self._updates = {update: self._updates.get(update) or _read_update(update) for update in updates}
+        earlier = self._overrides
+        self._overrides = {one.entry.path: one for part in (self._initialized, *self._updates.values()) for one in part}
+        self._restore({path for path, _ in earlier.items() ^ self._overrides.items()})
+
+    @contextlib.contextmanager
+    def discard_changes(self) -> Iterator[None]:
+        """Undo what imports do. The program has already done that on the caller's machine."""
+        self.is_importing = True
+        earlier = self._list_unshared()
+        try:
+            yield
+        finally:
+            self.is_importing = False
+            self._restore(self._find_touched())
+            self._unshared.update(self._list_unshared().items() - earlier.items())
+
+    def find_unshared(self) -> list[str]:
+        """Return a few newly changed files that do not return to the caller. Libraries keep caches in hidden ones."""
+        if self._reported_count > _MAX_REPORTED:
+            return []
+        stamps = self._list_unshared()
+        paths = [path for path, _ in stamps.items() - self._unshared.items() if not os.path.isdir(path)]
+        self._unshared = stamps
+        self._reported_count += len(paths)
+        return list({os.path.dirname(path): path for path in sorted(paths, reverse=True)}.values())[:_MAX_REPORTED]
+
+    @contextlib.contextmanager
+    def record_changes(self, index: int | None) -> Iterator[None]:
+        """Record and undo the changes of a task's call. Those of an initializer, which has no index, also stay."""
+        started_ns = time.time_ns() - _TICK_NS
+        self._accesses = {}
+        try:
+            yield
+        finally:
+            paths = self._find_touched()
+            try:
+                changes = [change for path in sorted(paths) for change in self._describe(path)]
+                self._save(changes, 0 if index is None else index + 1, started_ns)
+                if index is None:
+                    self._keep({change.entry.path for change in changes})
+            finally:
+                self._restore(paths)
+
+    def take_changes(self) -> bytes | None:
+        """Return the path of an archive with the changes since the last call of this method, if there are any."""
+        if not self._has_changes:
+            return None
+        self._has_changes = False
+        return os.fsencode(self._changes_file)
+
+    def _lay_out(self) -> None:
+        if not self._upper:
+            for layer in filter(os.path.isdir, _LOWER_LAYERS):
+                _copy_layer(layer)
+        for link, target in self.layout.links.items():
+            os.makedirs(os.path.dirname(link), exist_ok=True)
+            if not os.path.lexists(link):
+                os.symlink(target, link)
+        for directory in (self.layout.directory, *map(os.path.dirname, self.layout.shared)):
+            os.makedirs(directory, exist_ok=True)
+        with contextlib.suppress(OSError):  # it is within a read-only directory
+            os.makedirs(self.layout.home, exist_ok=True)
+        os.environ["HOME"] = self.layout.home
+        os.chdir(self.layout.directory)
+
+    def _audit(self, event: str, args: tuple[Any, ...]) -> None:
+        if event == "open":
+            self._note_access(args[0], _read_flags(args[2]))
+        elif event == "os.rename":
+            self._note_access(args[1], _Access.WRITE)
+        elif event == "sqlite3.connect":
+            self._note_access(args[0], _Access.READ | _Access.WRITE)
+
+    def _note_access(self, file: Any, access: _Access) -> None:
+        with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
+            path = self.layout.resolve(os.fsdecode(file))
+            self._accesses[path] = self._accesses.get(path, _Access.UNKNOWN) | access
+
+    def _list_upper(self) -> Stamps:
+        return _list_stamps(self._upper, self.layout.shared, self._temporary.__eq__)
+
+    def _list_unshared(self) -> Stamps:
+        def is_skipped(path: str) -> bool:
+            is_hidden = os.path.basename(path).startswith(".") and not find_root(self.layout.directory, [path])
+            return is_hidden or path in self._skipped
+
+        return _list_stamps(self._upper, [""], is_skipped)
+
+    def _find_touched(self) -> set[str]:
+        """Return the paths that may have changed."""
+        stamps = self._list_upper()
+        if not stamps and not self._stamps:
+            return set()
+        paths = {path for path, _ in stamps.items() ^ self._stamps.items()}
+        paths.update(root for root in self.layout.shared if not os.path.lexists(root))  # a parent may have gone
+        for path in [path for path in paths if self._hides_lower_layers(path)]:
+            for layer in _LOWER_LAYERS:
+                paths.update(_list_stamps(layer, [path]))
+        self._find_open(stamps)
+        # Writing to a memory map does not always change the time.
+        paths.update(path for path, access in self._accesses.items() if _Access.WRITE in access and path in stamps)
+        return paths
+
+    def _hides_lower_layers(self, path: str) -> bool:
+        return not os.path.isdir(self._upper + path) or "user.overlay.opaque" in os.listxattr(self._upper + path)
+
+    def _find_open(self, paths: Collection[str]) -> None:
+        """Note the files that are still open. Streams are made to append, because their content is about to go."""
+        self._open = set()
+        for descriptor in map(int, os.listdir("/proc/self/fd")):
+            with contextlib.suppress(OSError):
+                if (path := os.readlink(f"/proc/self/fd/{descriptor}")) in paths:
+                    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+                    if flags & os.O_WRONLY:
+                        flags |= os.O_APPEND
+                        fcntl.fcntl(descriptor, fcntl.F_SETFL, flags)
+                    if flags & os.O_ACCMODE:
+                        self._open.add(path)
+                        self._note_access(path, _read_flags(flags))
+
+    def _find_original(self, path: str) -> Stored | None:
+        if stored := self._overrides.get(path):
+            return None if stored.entry.action is Action.DELETE else stored
+        return find_entry(path, CODE_LAYER) or find_entry(path, SNAPSHOT_LAYER)
+
+    def _describe(self, path: str) -> Iterator[Stored]:
+        """Yield the changes that lead from a path's original to its present state."""
+        access = self._accesses.get(path, _Access.UNKNOWN)
+        old = self._find_original(path)
+        new = find_entry(path)
+        if old is not None and (new is None or new.entry.action not in (old.entry.action, Action.UNSUPPORTED)):
+            digest = digest_pieces(old.read()) if old.entry.action is Action.FILE else None
+            yield Stored(Entry(old.entry.raw_path, Action.DELETE, old_digest=digest), path)
+            old = None
+        if new is not None and new.entry.action is Action.FILE:
+            yield from _describe_file(old, new, access)
+        elif new is not None and (old is None or old.entry != new.entry):
+            yield new
+
+    def _save(self, changes: Sequence[Stored], call: int, started_ns: int) -> None:
+        if not changes:
+            return
+        if len(changes) > MAX_CHANGES:
+            raise OSError(errno.EDQUOT, f"the call changed {len(changes):,} files, and the limit is {MAX_CHANGES:,}")
+        start = os.path.getsize(self._changes_file) if self._has_changes else 0
+        try:
+            with open(self._changes_file, "ab" if start else "wb") as archive:
+                for change in changes:
+                    entry = replace(change.entry, call=call)
+                    if started_ns <= entry.modified_ns <= time.time_ns():
+                        entry = replace(entry, modified_ns=0)
+                    change._replace(entry=entry).write_to(archive)
+        except OSError:
+            os.truncate(self._changes_file, start)
+            raise
+        self._has_changes = True
+
+    def _keep(self, paths: Iterable[str]) -> None:
+        with tempfile.NamedTemporaryFile(prefix=".", dir=self._temporary, delete=False) as archive:
+            for path in paths:
+                (find_entry(path) or Stored(Entry(os.fsencode(path), Action.DELETE), path)).write_to(archive)
+        self._initialized = _read_update(Path(archive.name))
+        self._overrides.update((stored.entry.path, stored) for stored in self._initialized)
+
+    def _restore(self, paths: Collection[str]) -> None:
+        for path in sorted(paths):
+            old = self._find_original(path)
+            new = find_entry(path)
+            if old is None and new is not None and any(find_root(file, [path]) for file in self._open):
+                old = new._replace(entry=replace(new.entry, size_bytes=0))  # later writes to it must not get lost
+            _replace(path, new, old)
+        if paths:
+            self._stamps = self._list_upper()
+
+
+def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Iterator[Stored]:
+    path = new.entry.path
+    old_bytes = 0 if old is None else old.entry.size_bytes
+    digest = None if old is None else digest_pieces(old.read())
+    added_bytes = new.entry.size_bytes - old_bytes
+    is_continued = old is None or (added_bytes >= 0 and digest_pieces(read_file(path, 0, old_bytes)) == digest)
+    if old is not None and old.entry == new.entry and is_continued:
+        return
+    # Any content continues an empty file, so that takes the evidence of how it was opened.
+    is_appended = _Access.APPEND in access or (old_bytes > 0 and added_bytes > 0)
+    if is_continued and is_appended and _Access.WRITE not in access:
+        entry = replace(new.entry, action=Action.APPEND, size_bytes=added_bytes, old_size_bytes=old_bytes)
+        yield Stored(replace(entry, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
+    else:
+        was_read = old is not None and _Access.READ in access
+        yield Stored(replace(new.entry, old_digest=digest, was_read=was_read), path)
+
+
+def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
+    """Make a path match an entry. A file is rewritten in place, because it may be open."""
+    if present is not None and present.entry.action is not Action.UNSUPPORTED:
+        os.chmod(path, 0o755)  # noqa: S103 -- no other user sees this file system
+    if present is not None and (wanted is None or wanted.entry.action is not present.entry.action):
+        if present.entry.action is Action.DIRECTORY:
+            shutil.rmtree(path)
+        else:
+            os.unlink(path)
+    if wanted is not None and wanted.entry.action is Action.DIRECTORY:
+        os.makedirs(path, exist_ok=True)
+    elif wanted is not None and wanted.entry.action is Action.FILE:
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        write_file(wanted, path)
+
+
+def _read_flags(flags: int) -> _Access:
+    if flags & os.O_APPEND:
+        return _Access.APPEND
+    if flags & (os.O_WRONLY | os.O_TRUNC):
+        return _Access.WRITE
+    if flags & os.O_RDWR:
+        return _Access.READ | _Access.WRITE
+    return _Access.READ
+
+
+def _read_update(update: bytes | Path) -> list[Stored]:
+    if isinstance(update, bytes):
+        return list(read_archive(io.BytesIO(update), MAX_CHANGES))
+    with update.open("rb") as archive:
+        return [stored._replace(source=str(update)) for stored in read_archive(archive, MAX_CHANGES)]
+
+
+def _list_mount_points() -> Iterator[str]:
+    for line in Path("/proc/self/mounts").read_bytes().splitlines():
+        yield os.fsdecode(line.split()[1].replace(rb"\040", b" "))
+
+
+def _copy_layer(layer: str) -> None:
+    for path in sorted(_list_stamps(layer, [""])):
+        if path and not os.path.lexists(path):
+            _replace(path, None, find_entry(path, layer))
+
+
+def _list_stamps(layer: str, roots: Iterable[str], is_skipped: Callable[[str], bool] = lambda _: False) -> Stamps:
+    """Return a value that changes with each path at or below some paths of a layer."""
+    stamps: Stamps = {}
+    pending = list(roots)
+    while pending:
+        path = pending.pop()
+        if is_skipped(path) or path.endswith("/__pycache__"):
+            continue
+        try:
+            status = posix.lstat(layer + path or "/")
+        except (FileNotFoundError, NotADirectoryError):
+            continue
+        if stat.S_ISDIR(status.st_mode):
+            stamps[path] = (status.st_ino,)
+            pending += [f"{path}/{name}" for name in posix.listdir(layer + path or "/")]
+        else:
+            stamps[path] = (status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+    return stamps

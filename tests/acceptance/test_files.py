@@ -1,0 +1,152 @@
+"""Programs give the same files with ``--files`` as on one machine."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.harness import Scene
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+
+pytestmark = pytest.mark.xdist_group("files")  # so that the swarm is started only once
+
+SHARED = ("--files", "data", "--files", "results")
+POOL = "import multiprocessing, os, sqlite3, subprocess\npool = multiprocessing.Pool()\n"
+
+
+@pytest.fixture(scope="module")
+def shared_caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("files")) as scene:
+        caller = Caller(Lab(scene))
+        shutil.copytree(caller.home / "files", caller.home, dirs_exist_ok=True)
+        yield caller
+
+
+@pytest.fixture
+def caller(shared_caller):
+    reset(shared_caller)
+    return shared_caller
+
+
+def reset(caller):
+    for name in ("data", "results"):
+        shutil.rmtree(caller.home / name, ignore_errors=True)
+    data = caller.home / "data"
+    write_files(data, {"a b.txt": "one", "größe.txt": "two", "\udcff.txt": "four", "inbox/deep/c": "mail"})
+    write_files(data, {f"{number}/a/a": "old" for number in range(4)})
+    (data / "empty").mkdir()
+    (data / "a b.txt").chmod(0o444)
+    for path in data.glob("*.txt"):
+        os.utime(path, (1e9, 1e9))
+
+
+def read_files(caller):
+    paths = [path for name in ("data", "results") for path in (caller.home / name).rglob("*")]
+    return {str(path.relative_to(caller.home)): path.is_dir() or path.read_bytes() for path in paths}
+
+
+def run_plainly(caller, *arguments):
+    done = caller.run("python", *arguments, SERIAL="1")
+    assert done.returncode == 0, done.stderr
+    files = read_files(caller)
+    reset(caller)
+    return done.stdout, files
+
+
+def check_pipeline(caller, *options):
+    expected = run_plainly(caller, "pipeline.py")
+    done = caller.run(SWARM, "python", *SHARED, *options, "pipeline.py")
+    assert (done.stdout, read_files(caller)) == expected, done.stderr
+    assert done.stderr.count("Sharing 9 files") == 1
+    assert "such as" not in done.stderr
+    return done.stderr
+
+
+def test_a_pipeline_gives_the_same_files(caller):
+    kept = caller.home / check_pipeline(caller).split()[-1].removeprefix("~/")
+    assert Path(f"{kept}/replaced{caller.home}/data/inbox/deep/c").read_text() == "mail"
+
+
+def test_a_worker_without_an_overlay_copies_the_files(caller, tmp_path):
+    script = f'#!/bin/sh\ncase "$*" in *lowerdir*) exit 1;; esac\nexec {shutil.which("bwrap")} "$@"'
+    write_files(tmp_path, {"bwrap": script})
+    (tmp_path / "bwrap").chmod(0o755)
+    worker = caller.lab.start_worker("old", "--accept-code", "--label", "old", PATH=f"{tmp_path}:/usr/bin:/bin")
+    try:
+        check_pipeline(caller, "--label", "old")
+    finally:
+        worker.process.stop()
+
+
+def test_random_operations_survive_a_killed_worker(caller):
+    """With two workers, the first calls that raise are also repeated."""
+    arguments = ("operations.py", "1", "2", "3")
+    expected = run_plainly(caller, *arguments)
+    worker = caller.lab.start_worker("doomed", "--accept-code")
+    process = caller.start(SWARM, "python", *SHARED, *arguments)
+    output = "".join(process.stdout.readline() for _ in range(31))
+    worker.kill()
+    worker.start()
+    output += process.stdout.read()
+    worker.process.stop()
+    assert (output, read_files(caller)) == expected, process.stderr.read()
+
+
+def test_without_the_option_the_warnings_name_it(caller):
+    source = POOL + "pool.apply(lambda: (os.path.exists('data/a b.txt'), os.system('mkdir results; date >results/x')))"
+    messages = caller.run(SWARM, "python", "-c", source).stderr
+    assert "--files data" in messages
+    assert "--files results" in messages
+    assert not (caller.home / "results").exists()
+
+
+def test_an_import_may_create_files_without_the_option(caller):
+    messages, _ = caller.compare("-c", f"import stages\ndef f(): return stages.DEPTH\n{POOL}print(pool.apply(f))")
+    assert "--files" not in messages
+
+
+def test_a_shared_database_fails_the_later_call(caller):
+    source = """
+def add(_):
+    with sqlite3.connect("data/db") as database:
+        database.execute("UPDATE counts SET n = n + 1")
+sqlite3.connect("data/db").execute("CREATE TABLE counts AS SELECT 0 AS n")
+pool.map(add, range(2))
+"""
+    done = caller.run(SWARM, "python", *SHARED, "-c", POOL + source)
+    assert done.returncode == 1
+    assert "changed data/db" in done.stderr
+
+
+def test_many_changes_become_a_new_snapshot(caller):
+    source = """
+pool.map(lambda n: open(f"data/empty/{n}", "w").write(str(n)), range(600))
+print(pool.apply(lambda: sum(int(open(entry).read()) for entry in os.scandir("data/empty"))))
+"""
+    done = caller.run(SWARM, "python", *SHARED, "-c", POOL + source)
+    assert done.stdout == f"{sum(range(600))}\n", done.stderr
+
+
+def test_the_files_of_the_worker_stay_hidden(caller):
+    granted = caller.lab.granted
+    write_files(granted, {"mine/.hidden": "", "mine/shown": ""})
+    (granted / "exit").symlink_to(caller.lab.home)
+    (caller.home / "linked").symlink_to(granted / "mine")
+    names = ["linked/shown", "linked/.hidden", f"{granted}/model.txt", f"{granted}/exit/diary.txt", "state.py"]
+    source = POOL + f"print(pool.map(os.path.exists, {names}))\npool.apply(os.mkdir, ['linked/new'])"
+    done = caller.run(SWARM, "python", "--files", "linked", "-c", source)
+    assert done.stdout == "[True, False, True, False, False]\n", done.stderr
+    assert (granted / "mine/new").is_dir()
+
+
+def test_a_dry_run_lists_code_and_files(caller):
+    write_files(caller.home, {"data/.env": ""})
+    jobs = len(list(caller.client.jobs()))
+    done = caller.run(SWARM, "python", "--dry-run", *SHARED, "pipeline.py")
+    for text in ("stages.py", "data/größe.txt (3 bytes)", "results (does not exist yet)", "Not shared:\n  data/.env"):
+        assert text in done.stdout, done.stderr
+    assert len(list(caller.client.jobs())) == jobs
+    assert not (caller.home / "results").exists()
