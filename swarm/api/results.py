@@ -129,6 +129,7 @@ def result_of(
     *,
     decode: ManifestDecoder = decode_manifest,
     raw: bool = False,
+    read_value: Callable[[Cid, int], bytes] | None = None,
 ) -> Result:
     """Load a task's result.
 
@@ -137,6 +138,7 @@ def result_of(
         content: Reads a file, given its CID and a size limit in bytes. If None, the manifest and records are omitted.
         decode: Parses the manifest.
         raw: Do not decode the record of a call.
+        read_value: Reads the record of a call, instead of ``content``.
     """
     result = partial(
         Result,
@@ -159,7 +161,9 @@ def result_of(
         if manifest.task != view.task:
             raise ContentMismatch(view.result, f"the manifest belongs to task {manifest.task}, not {view.task}")
         if (ref := _find_call_record(view, manifest)) is not None:
-            return _read_call(partial(result, manifest=manifest), manifest, read_ref(ref, content), raw=raw)
+            return _read_call(
+                partial(result, manifest=manifest), manifest, read_ref(ref, read_value or content), raw=raw
+            )
         records = [record for outcome in manifest.outcomes for record in _read_records(outcome, content)]
     except (PeerError, ApiError, ValueError) as exc:
         raise_if_outage(exc)

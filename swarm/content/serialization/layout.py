@@ -118,6 +118,14 @@ def split_record(record: bytes) -> tuple[memoryview, memoryview]:
     return body[:head_bytes], body[head_bytes:]
 
 
+def locate_buffers(start: bytes) -> range:
+    """Return the positions of the buffers that a record's first bytes declare. Other content has none."""
+    if len(start) < _PREFIX.size or not start.startswith(MARKER):
+        return range(0)
+    _, _, head_bytes, buffer_bytes = _PREFIX.unpack_from(start)
+    return range(_PREFIX.size + head_bytes, min(_PREFIX.size + head_bytes + buffer_bytes, MAX_VALUE_BYTES))
+
+
 def read_record(record: bytes, last_tag: str, build: _Build) -> list[Any]:
     """Call ``build`` with the tag, items and buffer of each node, and return the items of the last one.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
@@ -11,6 +12,7 @@ import orjson
 from swarm.api.content import ContentReader
 from swarm.api.results import ManifestDecoder, Result, result_of
 from swarm.content.manifest import decode_manifest
+from swarm.content.serialization.layout import locate_buffers
 from swarm.crawler.extract.parse import MAX_RECORDS
 from swarm.errors import InvalidArchive
 from swarm.model import Cid, TaskId
@@ -76,14 +78,24 @@ class ArchiveContentReader(ContentReader):
     ) -> Result:
         subject = f"the result of task {view.task}"
         limit = RepeatLimit(subject, min(MAX_RECORDS * max(1, len(view.urls)), MAX_REPEATED_ROWS))
-        result = result_of(view, partial(self._read_within, limit, blocks), decode=decode, raw=raw)
+        read = partial(self._read_within, limit, blocks)
+        result = result_of(view, read, decode=decode, raw=raw, read_value=partial(read, is_value=True))
         if result.manifest is not None:
             _check_depth(subject, result)
             _check_meta(subject, result)
         return result
 
-    def _read_within(self, limit: RepeatLimit, blocks: Mapping[Cid, bytes], cid: Cid, max_bytes: int) -> bytes:
-        return b"".join(limit.count(block_cid, data) for block_cid, _, data in self.walk(cid, max_bytes, blocks))
+    def _read_within(
+        self, limit: RepeatLimit, blocks: Mapping[Cid, bytes], cid: Cid, max_bytes: int, *, is_value: bool = False
+    ) -> bytes:
+        """Read a file. The bytes and arrays in a call's value may repeat, because its size has a limit of its own."""
+        content = io.BytesIO()
+        buffers = range(0)
+        for block_cid, _, data in self.walk(cid, max_bytes, blocks):
+            if is_value and not content.tell():
+                buffers = locate_buffers(data)
+            content.write(data if content.tell() in buffers else limit.count(block_cid, data))
+        return content.getvalue()
 
 
 def _check_meta(subject: str, result: Result) -> None:
