@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import logging
+import os
+import pickle
 import sys
+import tempfile
 import threading
-from collections.abc import Callable, Sequence
+import time
+import weakref
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
+import attrs
 import msgspec
 
 from swarm.api.references import match_job
@@ -24,7 +31,7 @@ from swarm.pool.futures import CallFuture, assign_id, fail, mark_running
 from swarm.pool.routes import Route
 from swarm.pool.sent_code import SentRoute
 from swarm.pool.swarms import SharedSwarm
-from swarm.wire import TaskView
+from swarm.wire import JobView, TaskView
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -33,6 +40,60 @@ __all__: list[str] = []
 
 MIN_POLL_INTERVAL_S: Final = 0.05
 MAX_POLL_INTERVAL_S: Final = 1.0
+#: The results of an attached job beyond this size wait in a temporary file.
+MAX_ATTACHED_BYTES: Final = 128_000_000
+
+_log = logging.getLogger("swarm.pool")
+
+
+class _Spool:
+    """Values in an unnamed file. They were decoded safely, and only this process has pickled them."""
+
+    def __init__(self) -> None:
+        self._file: IO[bytes] | None = None
+        self._last: tuple[int, object] = (-1, None)
+
+    def save(self, value: object) -> Callable[[], object]:
+        """Write a value, and return a function that reads it."""
+        if self._file is None:
+            self._file = tempfile.TemporaryFile()  # noqa: SIM115 -- it lives as long as the futures
+            weakref.finalize(self, self._file.close).atexit = False
+        start = self._file.tell()
+        pickle.dump(value, self._file, pickle.HIGHEST_PROTOCOL)
+        self._file.flush()
+        return partial(self._load, self._file.fileno(), start, self._file.tell() - start)
+
+    def _load(self, descriptor: int, start: int, size_bytes: int) -> object:
+        last = self._last
+        if last[0] != start:
+            last = self._last = (start, pickle.loads(os.pread(descriptor, size_bytes, start)))  # noqa: S301
+        return last[1]
+
+
+class _AttachedFuture(CallFuture[Any]):
+    """A future that keeps its value in ``spool``, if it has one."""
+
+    spool: _Spool | None = None
+    _load: Callable[[], object] | None = None
+
+    def set_result(self, result: Any) -> None:
+        if self.spool is not None:
+            with suppress(OSError, pickle.PicklingError, TypeError, AttributeError):  # it then stays in memory
+                self._load = self.spool.save(result)
+                result = None
+        super().set_result(result)
+
+    def result(self, timeout: float | None = None) -> Any:
+        value = super().result(timeout)
+        return value if self._load is None else self._load()
+
+
+@attrs.define
+class _Followed:
+    future: CallFuture[Any]
+    looked_up: Future[None] = attrs.field(factory=Future)
+    delays: Iterator[float] = attrs.field(factory=lambda: backoff(MIN_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S))
+    due_at: float = 0.0
 
 
 class Collector:
@@ -44,22 +105,25 @@ class Collector:
         self._resources: Final = ExitStack()
         self._client: Client | None = None
         self._threads: Final = ThreadGroup()
-        #: For each call that is being followed, its future and the outcome of its first lookup.
-        self._followed: Final[dict[TaskId, tuple[CallFuture[Any], Future[None]]]] = {}
+        #: One thread polls for as long as this is not empty.
+        self._followed: dict[TaskId, _Followed] = {}
 
     def follow_call(self, task: TaskId) -> tuple[CallFuture[Any], Future[None]]:
         """Return a call's future, and another that finishes once the call has been looked up."""
         with self._lock:
-            if task not in self._followed or self._followed[task][0].done():
-                future, looked_up = self._followed[task] = _create_future(task), Future()
-                self._start(partial(self._poll, task, future, looked_up), [future])
-            return self._followed[task]
+            if not self._followed:
+                self._threads.start(self._poll, "pool_collect")
+            call = self._followed.get(task)
+            if call is None or call.future.done():
+                call = self._followed[task] = _Followed(_create_future(task))
+                self._threads.start(partial(self._look_up, task, call.future, call.looked_up), "pool_look_up")
+            return call.future, call.looked_up
 
     def follow_job(self, job: JobId) -> list[CallFuture[Any]]:
         """Return the futures of a job's calls, in the order of their submission."""
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
-        client.job(job)  # the list of an unknown job is empty
+        status = client.job(job)  # read first, because the job may get its last calls during the listing
         routes: dict[str, Route] = {}
         calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
         for view in client.tasks(job=job):
@@ -71,13 +135,16 @@ class Collector:
                 calls[key] = (view.id, routes[call.function])
         ordered = (calls[key] for key in sorted(calls, key=lambda key: key[0]))
         waiting = {task: (_create_future(task), route) for task, route in ordered}
-        futures = [future for future, _ in waiting.values()]
+        futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
+        _warn_if_partial(status, len(futures))
         if waiting:
-            self._start(partial(self._receive, client, job, waiting), futures)
+            with self._lock:
+                self._threads.start(partial(self._receive, client, job, waiting), "pool_collect")
         return futures
 
     def close(self) -> None:
         self._threads.stop()
+        _fail_all([call.future for call in list(self._followed.values())], None)
         self._resources.close()
 
     def _connect(self) -> Client:
@@ -86,57 +153,70 @@ class Collector:
                 self._client = self._resources.enter_context(self._swarm.open_reader())
             return self._client
 
-    def _start(self, follow: Callable[[], None], futures: Sequence[CallFuture[Any]]) -> None:
-        def supervise() -> None:
-            try:
-                follow()
-                error: BaseException = SwarmError("the call's job has ended without its result")
-            except ClosedError:
-                error = SwarmError("the pool was shut down before the call finished")
-            except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
-                error = exc
-            for future in futures:
-                fail(future, error)
-
-        with self._lock:
-            self._threads.start(supervise, "pool_collect")
-
-    def _poll(self, task: TaskId, future: CallFuture[Any], looked_up: Future[None]) -> None:
-        delays = backoff(MIN_POLL_INTERVAL_S, MAX_POLL_INTERVAL_S)
+    def _look_up(self, task: TaskId, future: CallFuture[Any], looked_up: Future[None]) -> None:
+        """Finish a future if its call has finished."""
         try:
             client = self._connect()
             view = client.task(task)
-            route = _find_route(_read_call(view), self._swarm)
-            while (result := client.result(view, raw=True)) is None:
-                if self._swarm.ends_with_program and client.job(view.job).is_paused:
-                    raise SwarmError("the program that ran this call on the local swarm has ended")
-                if not looked_up.done():
-                    looked_up.set_result(None)
-                self._threads.stopped.sleep(next(delays))
-                view = client.task(task)
-            route.deliver(result, future, self._swarm.stream)
-        except BaseException as exc:
-            if not looked_up.done():
-                looked_up.set_exception(exc)
-            raise
-        finally:
-            if not looked_up.done():
-                looked_up.set_result(None)
+            call = _read_call(view)
+            if (result := client.result(view, raw=True)) is not None:
+                _find_route(call, self._swarm).deliver(result, future, self._swarm.stream)
+            elif self._swarm.ends_with_program and client.job(view.job).is_paused:
+                raise SwarmError("the program that ran this call on the local swarm has ended")
+        except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
+            _fail_all([future], exc)
+            looked_up.set_exception(exc)
+        else:
+            looked_up.set_result(None)
+
+    def _poll(self) -> None:
+        """Poll for the followed calls until there are none."""
+        while True:
             with self._lock:
-                if self._followed.get(task, (None,))[0] is future:
-                    del self._followed[task]
+                self._followed = {task: call for task, call in self._followed.items() if not call.future.done()}
+                if not (calls := list(self._followed.items())):
+                    return
+            self._threads.stopped.sleep(MIN_POLL_INTERVAL_S)
+            for task, call in calls:
+                if call.looked_up.done() and not call.future.done() and time.monotonic() >= call.due_at:
+                    self._look_up(task, call.future, Future())
+                    call.due_at = time.monotonic() + next(call.delays)
 
-    def _receive(self, client: Client, job: JobId, waiting: dict[TaskId, tuple[CallFuture[Any], Route]]) -> None:
-        for result in client.as_completed(job, raw=True):
-            if result.task in waiting:
-                future, route = waiting.pop(result.task)
-                route.deliver(result, future, self._swarm.stream)
-            if not waiting:
-                return
+    def _receive(self, client: Client, job: JobId, waiting: dict[TaskId, tuple[_AttachedFuture, Route]]) -> None:
+        spool = _Spool()
+        total_bytes = 0
+        try:
+            for result in client.as_completed(job, raw=True):
+                if result.task in waiting:
+                    future, route = waiting[result.task]
+                    total_bytes += len(result.raw_record or b"")
+                    has_files = result.manifest and any(outcome.attachments for outcome in result.manifest.outcomes)
+                    if total_bytes > MAX_ATTACHED_BYTES and not has_files:
+                        future.spool = spool
+                    route.deliver(result, future, self._swarm.stream)
+                    del waiting[result.task]
+                if not waiting:
+                    return
+            raise SwarmError("the call's job has ended without its result")
+        except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
+            _fail_all([future for future, _ in waiting.values()], exc)
 
 
-def _create_future(task: TaskId) -> CallFuture[Any]:
-    future: CallFuture[Any] = CallFuture()
+def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -> None:
+    if error is None or isinstance(error, ClosedError):
+        error = SwarmError("the pool was shut down before the call finished")
+    for future in futures:
+        fail(future, error)
+
+
+def _warn_if_partial(job: JobView, calls: int) -> None:
+    if job.is_open or job.is_interrupted:
+        state = "is still running or was killed" if job.is_open else "was interrupted"
+        _log.warning("Job %s may be incomplete: its program %s. Calls submitted: %d.", job.id, state, calls)
+
+
+def _create_future(task: TaskId) -> _AttachedFuture:
+    future = _AttachedFuture()
     assign_id(future, task)
     mark_running(future)  # several readers may share it, so none of them can cancel it
     return future

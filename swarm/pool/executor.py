@@ -285,7 +285,7 @@ class Pool(Executor):
         """Return futures for the calls of another pool's job, in the order of their submission.
 
         The job may also be given by its name or short ID. As with ``get_future``, shutting down neither waits for
-        those calls nor cancels them.
+        those calls nor cancels them. It warns if the job's program may not have submitted all of its calls.
 
         Raises:
             ApiError: There is no such job.

@@ -12,6 +12,8 @@ import random
 import signal
 import sys
 import textwrap
+import threading
+import weakref
 from pathlib import Path, PurePosixPath
 
 import numpy as np
@@ -19,6 +21,7 @@ import pytest
 
 import swarm
 from swarm.client import Client
+from swarm.crawler.outputs.car.writer import write_archive
 from swarm.errors import ApiError
 from swarm.protocol.identity import ETH_FILE
 from tests.acceptance import pool_tasks as tasks
@@ -191,6 +194,39 @@ def test_reserved_cores_are_not_shared(pool, tmp_path, caplog):
     pool.submit(tasks.need_three_cores)
     warning = until(lambda: caplog.text, "the warning")
     assert "no worker is large enough for 3 cores, 1" in warning
+
+
+def test_attach_warns_of_an_unfinished_map_and_keeps_large_results_on_disk(client, pool, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("swarm.pool.collector.MAX_ATTACHED_BYTES", 0)
+    with swarm.Pool(client=client) as first:
+        next(first.map(tasks.wait_for, [str(tmp_path)] * 9, [{1}] * 9, buffersize=1))
+        pool.attach(first.job)
+        assert "may be incomplete" in caplog.text
+        first.submit(tasks.wait_for, str(tmp_path), {2})
+    caplog.clear()
+
+    futures = pool.attach(first.job)
+    value = weakref.ref(result(futures[0]))
+    assert (result(futures[-1]), value(), result(futures[0])) == ({2}, None, {1})
+    assert "may be incomplete" not in caplog.text
+
+
+def test_one_thread_follows_all_futures(client, pool, tmp_path):
+    gate, threads = tmp_path / "gate", []
+    with swarm.Pool(client=client) as first:
+        futures = [pool.get_future(first.submit(tasks.wait_for, str(gate), n).id) for n in range(4)]
+        for future in futures:
+            future.add_done_callback(lambda _: threads.append(threading.current_thread()))
+        gate.touch()
+        assert [*map(result, futures)] == [0, 1, 2, 3]
+    assert len(set(threads)) == 1
+
+
+def test_result_of_equal_blocks_is_archived(client, tmp_path):
+    with swarm.Pool(client=client) as pool:
+        pool.submit(tasks.wait_for, str(tmp_path), bytes(12_000_000))
+
+    assert write_archive(client, pool.job, lambda cid, block: None).rows == 1
 
 
 def test_later_pool_collects_the_calls_of_a_detached_one(client, pool, tmp_path):
