@@ -30,6 +30,8 @@ LOCAL_KIND: Final = KIND_PREFIX + "local"
 CODE_KIND: Final = KIND_PREFIX + "code"
 #: A worker with such labels accepts code only from the requesters that they name.
 SENDER_LABEL_PREFIX: Final = "code-from:"
+#: A worker with this label runs sent code in a sandbox without the network, so a call there has no side effects.
+ISOLATED_LABEL: Final = "code-isolated"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
@@ -130,6 +132,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     max_per_worker: Annotated[int, msgspec.Meta(ge=1)] | None = None
     #: What screens show after the function's name if the arguments are pickled, such as ``(3, k=2) and 9 more``.
     summary: str | None = None
+    #: The addresses of the workers that decline this call, because it is a copy of one for which they are too slow.
+    avoids: tuple[str, ...] = ()
 
     @property
     def entry(self) -> str:

@@ -10,7 +10,7 @@ import functools
 import itertools
 import math
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import CancelledError, Future
 from typing import Final
 
@@ -18,16 +18,20 @@ import attrs
 
 from swarm.api.results import Result
 from swarm.content.call_values import MAX_VALUE_BYTES
+from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin.calls import Call, draft_group
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 from swarm.dropin.places import OtherMachines, ThisMachine
-from swarm.dropin.routes import Outcomes
+from swarm.dropin.routes import Outcomes, SentPickledRoute
+from swarm.dropin.stragglers import Stragglers
 from swarm.errors import SwarmError
+from swarm.jobs.runner import Run
 from swarm.model import Reason, Status, TaskId
 from swarm.pool.calls import PendingCall
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
+from swarm.pool.swarms import get_connections
 
 __all__: list[str] = []
 
@@ -67,12 +71,13 @@ class Pace:
 
 @attrs.define(eq=False)
 class Group:
-    """Calls that run one after another in one task."""
+    """Calls that run one after another in one task. A second task is a copy, and only one of the two counts."""
 
     calls: list[Call]
     limit_s: float | None
     tasks: list[PendingCall] = attrs.field(factory=list)
     stored: set[TaskId] = attrs.field(factory=set)
+    is_decided: bool = False
 
     def start(self) -> None:
         for call in self.calls:
@@ -99,6 +104,8 @@ class Scheduler:
 
     def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher) -> None:
         self.held_bytes = 0
+        self._added = 0
+        self._finished = 0
         self._place: Final = place
         self._dispatcher: Final = dispatcher
         self._lock: Final = threading.RLock()
@@ -113,6 +120,7 @@ class Scheduler:
         with self._lock:
             self._dispatcher.check_open()
             self._waiting.extend(calls)
+            self._added += len(calls)
             self.held_bytes += sum(call.size_bytes for call in calls)
         self._advance()
 
@@ -158,9 +166,23 @@ class Scheduler:
 
     def poll(self) -> None:
         self.cancel_unwanted()
-        if self._waiting:  # workers may have joined
-            self._place.recount(self._dispatcher.connected.result().run)
+        run = self._dispatcher.connected.result().run
+        if self._groups:
+            get_connections().report_calls(run.job, self._finished, self._added)
+            self._place.recount(run)
         self._advance()
+        if self._place.stragglers is not None:
+            self._copy_stragglers(self._place.stragglers, run)
+
+    def _copy_stragglers(self, stragglers: Stragglers, run: Run) -> None:
+        with self._lock:
+            idle = self._place.size - sum(not task.future.done() for group in self._groups for task in group.tasks)
+            groups = {task: one for one in self._groups if len(one.tasks) == 1 and (task := one.tasks[0].task_id)}
+        tasks = {task: (group.calls[0].context.route.name, len(group.calls)) for task, group in groups.items()}
+        for task, slow in stragglers.select(run, tasks, idle).items():
+            with self._lock:
+                if not groups[task].is_decided:
+                    self._send(groups[task], avoids=slow)
 
     def _advance(self) -> None:
         """Send as many groups as the root should have."""
@@ -217,8 +239,11 @@ class Scheduler:
         self._groups[group] = None
         return group
 
-    def _send(self, group: Group) -> None:
+    def _send(self, group: Group, avoids: tuple[str, ...] = ()) -> None:
         draft = draft_group(group.calls[0].context, group.calls, group.limit_s)
+        if group.tasks:
+            draft.route = attrs.evolve(draft.route, labels=(*draft.route.labels, ISOLATED_LABEL))
+            draft.avoids = avoids
         task = PendingCall(next(self._numbers), draft.definition, draft.route, draft, _TaskFuture(group))
         task.on_stored = functools.partial(self._record_task, group)
         task.future.add_done_callback(functools.partial(self._finish_task, group))
@@ -230,8 +255,25 @@ class Scheduler:
         with self._lock:
             if group in self._groups and task not in group.stored:
                 group.stored.add(task)
+                first = group.tasks[0]
+                if len(group.tasks) > 1 and isinstance(first.route, SentPickledRoute) and first.task_id:
+                    first.route.relay.originals[task] = first.task_id
+
+    def _decide(self, group: Group, future: Future[Result]) -> bool:
+        """Return whether a finished task counts, and if so cancel the other. A copy counts only if it has completed."""
+        is_completed = not (future.cancelled() or future.exception()) and future.result().status is Status.COMPLETED
+        with self._lock:
+            if group.is_decided or not (is_completed or future is group.tasks[0].future):
+                return False
+            group.is_decided = True
+        for task in group.tasks:
+            if task.future is not future:
+                self._dispatcher.cancel(task)
+        return True
 
     def _finish_task(self, group: Group, future: Future[Result]) -> None:
+        if not self._decide(group, future):
+            return
         calls = group.calls
         try:
             result = future.result()
@@ -260,6 +302,8 @@ class Scheduler:
         if outcomes.count:
             finished = dict(enumerate(calls[: outcomes.count]))
             self._paces[route.name].record(len(calls), len(finished), outcomes.took_s)
+            if self._place.stragglers is not None:
+                self._place.stragglers.record_result(route.name, result, len(finished))
             for index in outcomes.list_doubtful(has_new_packages=route.refresh() is not route):
                 if index and index in finished:
                     finished.pop(index).is_alone = True
@@ -287,8 +331,9 @@ class Scheduler:
             else:
                 call.receiver.finish(call.index, False, error)
 
-    def _release(self, calls: Iterable[Call]) -> None:
+    def _release(self, calls: Collection[Call]) -> None:
         with self._lock:
+            self._finished += len(calls)
             self.held_bytes -= sum(call.size_bytes for call in calls)
 
 

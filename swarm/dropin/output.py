@@ -40,6 +40,8 @@ class OutputRelay:
         self._live: Final[dict[TaskId, dict[Channel, _Writer]]] = {}
         #: The calls that have finished since the last successful poll began. The root may still have their output.
         self._finished: set[TaskId] = set()
+        #: The first task of each copy. A terminal shows them like attempts of one task.
+        self.originals: Final[dict[TaskId, TaskId]] = {}
 
     def poll(self) -> None:
         """Show the new output of running calls on the streams that are terminals."""
@@ -53,7 +55,7 @@ class OutputRelay:
             return
         with _lock:
             for task, pieces in output.tasks.items():
-                if task not in self._finished:
+                if task not in self._finished and task not in self.originals:
                     writers = self._live.setdefault(task, _create_writers())
                     for piece in pieces:
                         writers[piece.channel].show(piece)
@@ -67,7 +69,10 @@ class OutputRelay:
         except SwarmError as exc:
             _warn(f"the output of {result.subject} is missing or incomplete: {exc}")
         with _lock:
-            writers = self._live.pop(result.task, None)
+            original = self.originals.get(result.task, result.task)
+            writers = self._live.pop(original, None)
+            if original != result.task:  # it prints until its worker learns of the cancellation
+                self.originals[original] = original
             if _has_terminal():
                 self._finished.add(result.task)
             if transcript is None:

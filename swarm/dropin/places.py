@@ -15,7 +15,7 @@ from typing import Any, Final
 import attrs
 
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import CODE_KIND, LocalCall, Location, SentCode
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, Location, SentCode
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL
 from swarm.content.manifest import ContentRef
@@ -28,6 +28,7 @@ from swarm.dropin.restrictions import NeedsThisMachine, SecretCheck
 from swarm.dropin.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.settings import list_variables, read_settings
 from swarm.dropin.state import Layer, State
+from swarm.dropin.stragglers import Stragglers
 from swarm.errors import ConfigurationError
 from swarm.files.rules import build_layout
 from swarm.formatting import shell
@@ -39,6 +40,7 @@ from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
 from swarm.process.platform import count_cores
+from swarm.wire import MAX_REQUIRED_LABELS
 from swarm.wire.workers import KindSupport
 
 __all__: list[str] = []
@@ -59,6 +61,7 @@ class OtherMachines(SharedSwarm):
         may_pickle: Results are unpickled.
         size: The number of calls that can run at once, or 0 until that is known.
         round_trip_s: The time of the quickest request to the root.
+        stragglers: None if calls are never copied.
     """
 
     is_fork = False
@@ -72,6 +75,8 @@ class OtherMachines(SharedSwarm):
         self.max_running = 1 if count == 1 else None
         self.may_pickle: Final = options.trusts_results
         self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
+        may_copy = count != 1 and not options.job.reward_wei and len(options.job.labels) + 3 <= MAX_REQUIRED_LABELS
+        self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self.layout: Final = build_layout(options.files)
         self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if options.files else (_PYTHON_LABEL,)
@@ -135,16 +140,20 @@ class OtherMachines(SharedSwarm):
             raise ConfigurationError(
                 "--files needs a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
-        self._resize(support)
+        self._record_workers(run, support)
         return self.size
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)
         support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
         if support is not None and support.workers:
-            self._resize(support)
+            self._record_workers(run, support)
 
-    def _resize(self, support: KindSupport) -> None:
+    def _record_workers(self, run: Run, support: KindSupport) -> None:
+        if self.stragglers is not None:
+            labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
+            if isolated := run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only):
+                self.stragglers.record_workers(support, isolated)
         cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
         self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
         self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
@@ -204,6 +213,7 @@ class ThisMachine(LocalSwarm):
     may_pickle = True
     round_trip_s = 0.0
     is_drop_in = True
+    stragglers = None
 
     def __init__(self, processes: Processes, options: Options) -> None:
         if options.job.reward_wei:

@@ -44,6 +44,9 @@ class Broker:
         self._progress.is_local = self._is_local or not connections.has_login(environment)
         return not self._progress.is_local
 
+    def report_calls(self, job: JobId, finished: int, submitted: int) -> None:
+        self._progress.set_calls(job, finished, submitted)
+
     def finish(self) -> None:
         self._progress.summarize()
 

@@ -37,6 +37,8 @@ class Progress:
         self._lock: Final = threading.Lock()
         self._unfinished: Final[collections.Counter[JobId]] = collections.Counter()
         self._finished: Final[collections.Counter[Status]] = collections.Counter()
+        #: The finished and the submitted calls of each drop-in. Most of its calls are not yet tasks.
+        self._calls: Final[dict[JobId, tuple[int, int]]] = {}
         self._workers: Final[set[str]] = set()
         self._function = ""
         self._is_terminal: Final = os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"
@@ -55,6 +57,10 @@ class Progress:
             if worker := result.worker if result.manifest is None else result.manifest.worker:
                 self._workers.add(worker)
 
+    def set_calls(self, job: JobId, finished: int, submitted: int) -> None:
+        with self._lock:
+            self._calls[job] = (finished, submitted)
+
     def end_job(self, job: JobId) -> None:
         with self._lock:
             del self._unfinished[job]
@@ -70,8 +76,7 @@ class Progress:
             if rows and rows != self._rows:
                 text += f"{_MAKE_ROOM}{_SAVE}\x1b[1;{rows - 1}r{_RESTORE}"
             if rows:
-                done = self._finished.total()
-                line = f"{done:,} of {done + unfinished:,} tasks · {self._describe_machines()} · {self._function}()"
+                line = f"{self._describe_counts()} · {self._describe_machines()} · {self._function}()"
                 text += f"{_SAVE}\x1b[{rows};1H\x1b[2K{line[: columns - 1]}{_RESTORE}"
             self._rows = rows
             os.write(_STDERR, text.encode())
@@ -88,6 +93,13 @@ class Progress:
             return
         with contextlib.suppress(OSError):
             os.write(_STDERR, f"{summary}\n".encode())
+
+    def _describe_counts(self) -> str:
+        unfinished = +self._unfinished
+        if calls := [self._calls[job] for job in unfinished if job in self._calls]:
+            finished, submitted = map(sum, zip(*calls, strict=True))
+            return f"{finished:,} of {submitted:,} calls"
+        return f"{self._finished.total():,} of {self._finished.total() + unfinished.total():,} tasks"
 
     def _describe_machines(self) -> str:
         if self.is_local:

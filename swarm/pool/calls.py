@@ -43,6 +43,7 @@ class Draft:
     initializer: Draft | None = None
     max_calls_per_child: int | None = None
     summary: str | None = None
+    avoids: tuple[str, ...] = ()
 
     def estimate_task_bytes(self, max_inline_bytes: int = MAX_INLINE_BYTES) -> int:
         """Return the most that the call's task takes. Escaping can double the size of its arguments."""

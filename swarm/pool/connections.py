@@ -29,6 +29,10 @@ def open_local_client(environment: Mapping[str, str], processes: int = 0, labels
     return open_local(settings, environment)
 
 
+def report_calls(job: str, finished: int, submitted: int) -> None:
+    """Take the progress of a drop-in. Only ``swarm python`` shows it."""
+
+
 class PatientClient(Client):
     """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
 

@@ -180,6 +180,13 @@ class Dispatcher:
         for call in reversed(self._list_pending()):
             call.future.cancel()
 
+    def cancel(self, call: PendingCall) -> None:
+        """Cancel a call, even if it counts as running."""
+        force_cancel(call.future)
+        with self._changed:
+            self._cancelled.append(call)
+            self._changed.notify_all()
+
     def abort(self) -> None:
         """Cancel the unfinished calls, and stop."""
         self._stop(None)

@@ -94,6 +94,7 @@ class TaskBuilder:
             initializer=None if draft.initializer is None else self._get_initializer(draft.initializer),
             max_calls_per_child=draft.max_calls_per_child,
             summary=draft.summary,
+            avoids=draft.avoids,
             resources=draft.definition.resources,
             local=route.local,
             signature=signature,

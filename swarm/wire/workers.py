@@ -107,6 +107,8 @@ class KindSupport(Response, frozen=True):
     has_templates: bool = False
     #: The number of processes of each of the workers, largest first. It is 1 for one that does not report it.
     cores: tuple[int, ...] = ()
+    #: Each of the workers as ``ADDRESS/INSTANCE``, if the kind is that of sent code and you may send that.
+    instances: tuple[str, ...] = ()
 
 
 DUPLICATE_IDENTITY: Final = Stall(

@@ -337,7 +337,9 @@ async def work(
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         if settings.runs_sent_code:
-            cast("CodeExecutor", means.executors[CODE_KIND]).start(input_cache, machine.withdraw_label, api)
+            cast("CodeExecutor", means.executors[CODE_KIND]).start(
+                input_cache, machine.withdraw_label, api, identity.address
+            )
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
         slot = partial(

@@ -181,6 +181,25 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
     assert len({file["cid"] for file in files if file["size_bytes"] > 1_000_000}) == 3
 
 
+def test_a_call_on_a_stuck_worker_is_copied_and_counts_once(caller):
+    source = """
+import multiprocessing, os, signal, sys
+def f(path):
+    print("started", flush=True)
+    return os.path.exists(path) or signal.pause()
+with multiprocessing.Pool() as pool:
+    print(pool.map(f, sys.argv[1:] * 8))
+"""
+    worker = caller.lab.start_worker("stuck", "--accept-code")
+    until(lambda: caller.client.kind_support("fn.code").workers == 2, "the worker")
+    done = caller.run(SWARM, "python", "-c", source, caller.lab.granted)
+    worker.process.stop()
+    assert done.stdout == "started\n" * 8 + f"{[True] * 8}\n", done.stderr
+    statuses = [task.status for task in list_last_tasks(caller)]
+    assert statuses.count("completed") == 8
+    assert set(statuses) == {"completed", "cancelled"}
+
+
 def test_an_exception_has_the_standard_cause(caller):
     source = """
 import concurrent.futures, multiprocessing

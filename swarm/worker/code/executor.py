@@ -15,7 +15,7 @@ import trio
 from cachetools import LRUCache
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
-from swarm.content.calls import Call, SentCode
+from swarm.content.calls import ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.layout import LAYOUT_LABEL, read_layout
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -33,7 +33,7 @@ from swarm.worker.code.environments import Environment, Environments, Plan, list
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
-from swarm.worker.code.sandbox import GPU, Sandbox
+from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import delete_tree, measure_tree
 
@@ -69,6 +69,8 @@ class CodeExecutor(FunctionExecutor):
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in list_versions(variables))
         if sandbox is not None:
             labels += (LAYOUT_LABEL,)
+        if sandbox is not None and NETWORK not in sandbox.grants:
+            labels += (ISOLATED_LABEL,)
         self.family = attrs.evolve(self.family, labels=labels)
         self._sandbox: Final = sandbox
         self._senders: Final = senders
@@ -76,12 +78,14 @@ class CodeExecutor(FunctionExecutor):
         self._variables: Final = variables
         self._environments: Environments | None = None
         self._api: OutputApi | None = None
+        self._address: str | None = None
         self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
-    def start(self, cache: InputCache, withdraw_label: Callable[[str], None], api: OutputApi) -> None:
+    def start(self, cache: InputCache, withdraw_label: Callable[[str], None], api: OutputApi, address: str) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
+        self._address = address
         cache.holders = self._children
         self._environments = Environments(
             cache, self._variables, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version)
@@ -104,6 +108,8 @@ class CodeExecutor(FunctionExecutor):
             raise TaskFailed(Reason.BAD_SPEC, "the root has not confirmed that this requester may send code")
         if self._senders and task.code_sender not in self._senders:
             raise TaskFailed(Reason.WORKER_DECLINED, "this worker does not accept your code", retryable=True)
+        if self._address in call.avoids:
+            raise TaskFailed(Reason.WORKER_DECLINED, "this copy of a call is for a faster worker", retryable=True)
         if any(one.code is None or one.local is not None for one in filter(None, (call, call.initializer))):
             raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {task.kind} must have code")
         if _get_code(call).snapshot is not None and self._sandbox is None:

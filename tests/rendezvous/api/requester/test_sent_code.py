@@ -97,7 +97,8 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
             with Client(api.url, caller.key) as client:
                 return await asyncio.to_thread(client.kind_support, kind, **conditions)
 
-        assert await ask(carol) == KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 1))
+        support = await ask(carol)
+        assert (support.workers, support.may_send_code, support.cores, len(support.instances)) == (2, True, (4, 1), 2)
         assert await ask(dave) == KindSupport(workers=1, outdated=0, may_send_code=False, cores=(4,))
         assert (await ask(carol, labels=["gpu", "a,b &c"])).workers == 1
         assert (await ask(carol, trusted=True)).workers == 0
