@@ -39,6 +39,7 @@ from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
 from swarm.api.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
+from swarm.formatting.counts import number_of
 from swarm.model import Role
 from swarm.process.command_line import EXIT_USAGE, Command
 from swarm.process.command_line import run as run_program
@@ -529,6 +530,34 @@ def _parse_storage_limit(size: str) -> int | None:
         if (limit_bytes := bytes_size(size)) <= sys.maxsize:  # the ledger stores 64-bit integers
             return limit_bytes
     raise ConfigurationError(f"{size!r} is not a valid size", hint="pass a size such as 500MB or 10GiB, or 'unlimited'")
+
+
+@keys.command(
+    name="cores",
+    examples=[
+        ("let alice's calls hold at most 8 cores", "swarm-root keys cores alice 8"),
+        ("remove the limit", "swarm-root keys cores alice unlimited"),
+    ],
+)
+@click.argument("name")
+@click.argument("cores", required=False)
+@options("data", "ledger")
+def change_core_limit(settings: RootSettings, name: str, cores: str | None) -> None:
+    """Show or change a requester's limit on cores.
+
+    CORES limits the cores that NAME's function calls hold at once, even while others are idle. Running calls are not
+    interrupted. There is no limit by default.
+    """
+    from rendezvous.ledger.core_limits import SetCoreLimit
+
+    find_data_directory(settings)
+    if cores is not None:
+        if not re.fullmatch(r"[1-9][0-9]{0,8}|unlimited", cores):
+            raise ConfigurationError(f"{cores!r} is not a number of cores", hint="pass 1 or more, or 'unlimited'")
+        apply(settings, SetCoreLimit(owner=name, max_cores=None if cores == "unlimited" else int(cores)))
+    limit = read_ledger(settings, lambda reader: reader.list_core_limits()).get(name)
+    print_text(f"{name}\tunlimited" if limit is None else f"{name}\tlimit {number_of(limit, 'core')}")
+    warn_unknown_owner(settings, name)
 
 
 @keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])

@@ -60,7 +60,7 @@ LONG: Final = (
     "tests/simulation/test_faults.py",
     "tests/simulation/test_scenarios.py",
     "tests/simulation/test_long_calls.py::test_call_runs_again_only_after_it_has_moved",
-    "tests/simulation/test_turns.py",
+    "tests/simulation/test_shares.py",
     "tests/swarm/crawler/extract/test_browser_selectors.py::test_generated_selectors_match_as_in_chromium",
     "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
 )

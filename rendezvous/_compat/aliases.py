@@ -205,6 +205,7 @@ MOVED: Final = {
     "rendezvous.policy.repairs": "rendezvous.policy.crawler.repairs",
     "rendezvous.policy.runs": "rendezvous.policy.crawler.runs",
     "rendezvous.policy.slowness": "rendezvous.policy.slow_hosts",
+    "rendezvous.policy.turns": "rendezvous.policy.shares",
     "rendezvous.preview": "rendezvous.crawler.preview",
     "rendezvous.robots_outages": "rendezvous.robots.outages",
     "rendezvous.robots_store": "rendezvous.robots.store",

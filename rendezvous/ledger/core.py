@@ -18,7 +18,19 @@ import attrs
 import structlog
 from msgspec.structs import replace
 
-from rendezvous.ledger import accounts, admin, code_senders, progress, recovery, rollback, space, sweep, timeline, trust
+from rendezvous.ledger import (
+    accounts,
+    admin,
+    code_senders,
+    core_limits,
+    progress,
+    recovery,
+    rollback,
+    space,
+    sweep,
+    timeline,
+    trust,
+)
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.db.writer import open_writer
@@ -90,6 +102,7 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     deletion.DeleteJob: deletion.delete_job,
     deletion.PurgeJob: deletion.purge_job,
     deletion.FinishDeletion: deletion.finish_deletion,
+    core_limits.SetCoreLimit: core_limits.set_core_limit,
     storage_limits.SetStorageLimit: storage_limits.set_storage_limit,
     admin_ops.PutKey: accounts.put_key,
     code_senders.AllowCode: code_senders.allow_code,

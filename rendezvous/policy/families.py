@@ -33,7 +33,7 @@ class FamilyRules:
         depends_on_site: A site can cause a failure, so the worker may have been blocked.
         plan_retry: Returns the delay before the next attempt, if there is one. See ``retry_delay_s``.
         forgiven_losses: The number of lost workers that neither cost an attempt nor make the task a suspect.
-        takes_turns: Requesters and their jobs share the workers' time (``turns``), and a job can have a limit.
+        takes_turns: Requesters and their jobs share the workers (``shares``), and a job can have a limit.
         depends_on_machine: A worker's set-up can cause a failure, so retries go to other workers (``faults``).
         longest_run_s: The limit on ``max_run_s``.
     """

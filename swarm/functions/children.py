@@ -147,6 +147,8 @@ class Children:
         """Return the presence of a task's job."""
         if task.job not in self.jobs:
             self.jobs[task.job] = Presence(task.job, task.code_sender or task.requester)
+        if task.job_cores:
+            self.jobs[task.job].share.total_tokens = task.job_cores
         return self.jobs[task.job]
 
     async def end_job(self, job: JobId, reason: str) -> None:

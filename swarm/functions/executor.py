@@ -26,6 +26,7 @@ from swarm.executors.families import Family
 from swarm.functions.children import Children, Needs, import_functions
 from swarm.functions.messages import Offered, Request, Response, Setup
 from swarm.functions.process import ChildDied, ChildProcess
+from swarm.functions.shares import JobCore
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.functions.stamps import Stamps, list_differences
 from swarm.model import Reason
@@ -88,7 +89,7 @@ class FunctionExecutor:
             is_ordered = not call.is_task and self._children.size == 1
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
             initializer = None if call.initializer is None else await _prepare(call.initializer, tools, inputs)
-            async with self._children.borrow(needs) as child:
+            async with JobCore(), self._children.borrow(needs) as child:
                 on_borrowed(child)
                 started_at = trio.current_time()
                 prepared = prepared or await _prepare(call, tools, inputs)

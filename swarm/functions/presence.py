@@ -7,6 +7,7 @@ Work for a job runs in an ``Activity``. The code that it reaches finds that in a
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Final
@@ -70,6 +71,7 @@ class Presence:
     Attributes:
         requester: None if the root has not named it.
         cached: The keys of the inputs and workspaces that it has opened. Other jobs may share them.
+        share: The cores that the root has given it. Its prefetched calls must not take those of other jobs.
     """
 
     job: JobId
@@ -79,6 +81,7 @@ class Presence:
     downloaded_bytes: int = 0
     past_core_s: float = 0.0
     active_at: float = attrs.field(factory=trio.current_time)
+    share: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(math.inf))
 
     @property
     def core_s(self) -> float:

@@ -150,6 +150,7 @@ class SignedVoucher(Response, frozen=True, kw_only=True):
     since_root: _HashText | None = None
 
 
+_JobText = Annotated[str, Meta(max_length=300)]
 _TaskLimit = Annotated[int, Meta(ge=1, le=MAX_INT)]
 
 
@@ -169,6 +170,8 @@ class ClaimLimits(Request, frozen=True):
     render_slots: _TaskLimit = MAX_SLOTS
     #: The limit for function calls. Sent only after a response with ``accepts_optional_urls``.
     call_slots: _TaskLimit | None = None
+    #: By job, the held calls that no longer need a core. It counts only those whose grants had ``job_cores``.
+    finished_calls: Annotated[dict[_JobText, _TaskLimit], Meta(max_length=2 * MAX_SLOTS)] = field(default_factory=dict)
 
 
 class PollRequest(Request, frozen=True):

@@ -210,6 +210,8 @@ class TaskBody(Response, frozen=True):
     ignores_nan_bits: bool = False
     #: The requester of a call without code, which the worker shows to its owner.
     requester: str | None = None
+    #: The job's share of this worker's cores. Its further calls must wait, even while other cores are idle.
+    job_cores: int | None = None
 
     @property
     def url(self) -> str:

@@ -1,10 +1,10 @@
 """Short versions of the scenarios in ``scripts/checks/lab``."""
 
+from scripts.checks.lab_suite.code_lab import INTERFACES
 from scripts.checks.lab_suite.faults import Lab, check_bad_inputs, check_broken_worker, check_spot_checked_job
 from scripts.checks.lab_suite.faults_calls import validate_twice, work
-from scripts.checks.lab_suite.sharing import check_turns
+from scripts.checks.lab_suite.sharing import open_code_lab, run_long_calls, run_models
 from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
 
 
 def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):
@@ -15,6 +15,9 @@ def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):
         check_spot_checked_job(lab, calls=30)
 
 
-def test_requesters_take_turns(tmp_path):
-    with Scene(tmp_path) as scene:  # without turns, Bob's first call would wait for four minutes
-        check_turns(scene, backlog=1_000, probes=1, window_s=12.0, max_start_s=TEST_TIMEOUT_S)
+def test_jobs_keep_their_processes_and_stay_within_their_shares(tmp_path):
+    with Scene(tmp_path) as scene:
+        lab = open_code_lab(scene, owner=None)
+        run_models(lab, INTERFACES * 2, load_s=1.0, call_s=0.1, calls=30)
+        for interface in INTERFACES:
+            run_long_calls(lab, interface, long_s=1.0, long_calls=3)

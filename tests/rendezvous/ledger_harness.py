@@ -31,6 +31,7 @@ from rendezvous.ledger.models.ops import (
     SubmitResult,
     Sweep,
 )
+from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.rate_limit import FOREVER
@@ -52,9 +53,13 @@ UNDO_AFTER_0050 = (
     "DROP TABLE code_senders",
     "DROP TABLE job_bundles",
     *(f"ALTER TABLE jobs DROP COLUMN {name}" for name in ("is_drop_in", "seen_at", "interrupted_at", "awaited_bytes")),
+    *("DROP TABLE holdings", "DROP TABLE core_usage", "ALTER TABLE tasks DROP COLUMN ran_s"),
+    *(f"ALTER TABLE jobs ADD COLUMN {column} FLOAT" for column in ("task_s", "prepaid_s")),
+    "ALTER TABLE requesters RENAME COLUMN max_cores TO front_s",
 )
 UNDO_AFTER_0049 = ("DROP TABLE storage_limits", "ALTER TABLE input_blocks DROP COLUMN size_bytes", *UNDO_AFTER_0050)
 UNDO_AFTER_0047 = (
+    *UNDO_AFTER_0049,
     "ALTER TABLE task_bodies DROP COLUMN report",
     "ALTER TABLE jobs DROP COLUMN max_running",
     "DROP INDEX lanes_of_host",
@@ -65,7 +70,6 @@ UNDO_AFTER_0047 = (
     "DROP INDEX lanes_ready",
     "ALTER TABLE lanes DROP COLUMN turn_s",
     "CREATE INDEX lanes_ready ON lanes (demand)",
-    *UNDO_AFTER_0049,
 )
 
 
@@ -259,6 +263,14 @@ def check_consistency(world: World) -> None:
             assert limit is None or actual[job, "active"] <= limit
             assert (actual[job, "active"] == limit) == ((opens_at or 0) > FOREVER / 2)
         assert not rows("SELECT job FROM lanes JOIN jobs ON jobs.n = job WHERE lanes.turn_s <> jobs.turn_s")
+        leased: Counter[tuple[int, int]] = Counter()
+        for worker, job, key in rows(
+            "SELECT worker, lanes.job, demands.key FROM tasks JOIN lanes ON lanes.n = lane "
+            "JOIN demands ON demands.n = demand WHERE status = 'active' AND lanes.job <> 0"
+        ):
+            leased[worker, job] += decode_requirements(key).cores
+        holdings = rows("SELECT worker, job, sum(leased) FROM holdings WHERE cores <= leased GROUP BY worker, job")
+        assert {(worker, job): cores for worker, job, cores in holdings} == leased
         histories: dict[int, list[Any]] = {}
         for event in rows("SELECT * FROM events ORDER BY id"):
             histories.setdefault(event.seq, []).append(event)

@@ -5,6 +5,7 @@ The workers measure how long each job occupies their processes, independently of
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -24,6 +25,7 @@ from swarm.model import JobId, Reason, TaskId
 from swarm.protocol.poll import Done, Failed, Grant
 from swarm.wire import MAX_SLOTS, Hello
 from swarm.wire.tasks import NO_HOST
+from swarm.wire.workers import Resources
 from swarm.worker.leasing.concurrency import Concurrency
 from tests.rendezvous.ledger_harness import new_task
 from tests.simulation.fleet import Fleet
@@ -50,7 +52,8 @@ class Span:
 class CallWorker(Worker):
     """A worker whose ``slots`` are child processes. A call takes the ``seconds`` in its spec.
 
-    It raises an exception at once if the worker is broken, or with the probability ``raises`` in its spec.
+    Only one process fits on each core, and its first call takes ``load_s`` longer. A call raises an exception at once
+    if the worker is broken, or with the probability ``raises`` in its spec.
     """
 
     spans: dict[TaskId, Span]
@@ -58,10 +61,42 @@ class CallWorker(Worker):
     #: The calls that it has run, in order.
     runs: list[TaskId] = attrs.field(factory=list)
     _retries_errors: dict[TaskId, bool] = attrs.field(factory=dict)
+    #: The number of processes that it has started.
+    starts: int = 0
+    #: The jobs of the idle processes, the least recently used first.
+    _idle: list[JobId] = attrs.field(factory=list)
+    _job_cores: dict[JobId, int] = attrs.field(factory=dict)
 
     def _begin(self, grant: Grant) -> None:
+        self._job_cores[grant.task.job] = grant.task.job_cores or self.slots
         super()._begin(grant)
         self._later(MAX_WAIT_S, lambda: self._release_if_waiting(grant))
+
+    def _fill_slots(self) -> None:
+        running = Counter(grant.task.job for grant in self._running.values())
+        for grant in list(self._queue):
+            job = grant.task.job
+            if len(self._running) < self.slots and running[job] < self._job_cores[job]:
+                self._queue.remove(grant)
+                if self.state.started(grant.fence):
+                    running[job] += 1
+                    self._running[grant.fence] = grant
+                    self._run(grant, 0)
+
+    def _take_process(self, grant: Grant) -> float:
+        """Return the time that a call needs to get a process."""
+        if grant.task.job in self._idle:
+            self._idle.remove(grant.task.job)
+            return 0.0
+        if len(self._idle) + len(self._running) > self.slots:
+            del self._idle[0]
+        self.starts += 1
+        return float(grant.task.spec.get("load_s", 0.0))
+
+    def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None) -> None:
+        if reason is None and grant.fence in self._running:
+            self._idle.append(grant.task.job)
+        super()._finish(grant, reason, retry_after_s)
 
     def _release_if_waiting(self, grant: Grant) -> None:
         if grant in self._queue:
@@ -75,7 +110,7 @@ class CallWorker(Worker):
             self._retries_errors[grant.task.id] = spec.get("retries_errors", False)
             self._later(FAILURE_S, lambda: self._finish(grant, Reason.EXECUTOR_ERROR, None))
             return
-        seconds = spec["seconds"]
+        seconds = spec["seconds"] + self._take_process(grant)
         self.spans[grant.task.id] = Span(grant.task.job, self.now, self.now + seconds)
         self._later(seconds, lambda: self._finish(grant, None, None))
 
@@ -112,7 +147,7 @@ class Lab(Fleet):
             roots=(self.root,),
             rng=self.rng,
             counts=Counter(),
-            hello=Hello(version="0.1.0", kinds=KINDS, slots=MAX_SLOTS),
+            hello=Hello(version="0.1.0", kinds=KINDS, slots=MAX_SLOTS, resources=Resources(slots)),
             concurrency=Concurrency(requests=MAX_SLOTS, processes=slots),
             spans=self.spans,
         )
@@ -140,6 +175,12 @@ class Lab(Fleet):
         spans = (span for span in self.spans.values() if span.job.startswith(prefix))
         used_s = sum(max(0.0, min(span.end, self.now) - max(span.start, since)) for span in spans)
         return used_s / (self.processes * (self.now - since))
+
+    def count_most_cores(self, prefix: str) -> int:
+        """Return the most calls that the jobs with this prefix have run at once."""
+        spans = [span for span in self.spans.values() if span.job.startswith(prefix)]
+        changes = sorted(change for span in spans for change in ((span.start, 1), (span.end - 1e-6, -1)))
+        return max(itertools.accumulate(step for _, step in changes))
 
     def check_shares(self, expected: Mapping[str, float], *, for_s: float, tolerance: float = 0.1) -> None:
         """Run for a while, and check each prefix's share of the processes' time."""

@@ -141,6 +141,14 @@ CREATE TABLE contexts (
 )
  WITHOUT ROWID;
 CREATE INDEX contexts_by_age ON contexts (kind, used_at);
+CREATE TABLE core_usage (
+	day INTEGER NOT NULL,
+	owner VARCHAR NOT NULL,
+	worker INTEGER NOT NULL,
+	used_s DOUBLE NOT NULL,
+	PRIMARY KEY (day, owner, worker)
+)
+ WITHOUT ROWID;
 CREATE TABLE counters (
 	name VARCHAR NOT NULL,
 	value INTEGER NOT NULL,
@@ -302,6 +310,20 @@ CREATE TABLE held_payments (
 	PRIMARY KEY (task, fence)
 )
  WITHOUT ROWID;
+CREATE TABLE holdings (
+	worker INTEGER NOT NULL,
+	job INTEGER NOT NULL,
+	is_call INTEGER NOT NULL,
+	cores INTEGER NOT NULL,
+	leased INTEGER NOT NULL,
+	since DOUBLE NOT NULL,
+	first_s DOUBLE NOT NULL,
+	start_s DOUBLE NOT NULL,
+	call_s DOUBLE NOT NULL,
+	waited_s DOUBLE NOT NULL,
+	PRIMARY KEY (worker, job, is_call)
+)
+ WITHOUT ROWID;
 CREATE TABLE hosts (
 	n INTEGER NOT NULL,
 	host VARCHAR NOT NULL,
@@ -451,8 +473,6 @@ CREATE TABLE jobs (
 	has_unverified_login INTEGER,
 	max_running INTEGER,
 	turn_s DOUBLE,
-	task_s DOUBLE,
-	prepaid_s DOUBLE,
 	is_drop_in INTEGER,
 	seen_at DOUBLE,
 	interrupted_at DOUBLE,
@@ -622,7 +642,7 @@ CREATE INDEX repaired_results_of_job ON repaired_results (job);
 CREATE TABLE requesters (
 	owner VARCHAR NOT NULL,
 	turn_s DOUBLE NOT NULL,
-	front_s DOUBLE NOT NULL,
+	max_cores INTEGER,
 	PRIMARY KEY (owner)
 )
  WITHOUT ROWID;
@@ -792,6 +812,7 @@ CREATE TABLE tasks (
 	paid DOUBLE,
 	refunded DOUBLE,
 	rank DOUBLE DEFAULT 0 NOT NULL,
+	ran_s DOUBLE,
 	PRIMARY KEY (seq),
 	UNIQUE (id)
 );

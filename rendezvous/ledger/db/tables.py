@@ -58,10 +58,8 @@ jobs = Table(
     Column("has_unverified_login", Integer),
     #: The limit on its active tasks, if any.
     Column("max_running", Integer),
-    #: Its share of the workers' time (``rendezvous.policy.turns.JobShare``). NULL until it has a task without URLs.
+    #: The time at which one of its tasks without URLs last started or ended (``state.job_queues``).
     Column("turn_s", Double),
-    Column("task_s", Double),
-    Column("prepaid_s", Double),
     #: Set by the heartbeats of its program (``jobs.open_jobs``).
     Column("is_drop_in", Integer),
     Column("seen_at", Double),
@@ -72,13 +70,34 @@ jobs = Table(
     Index("jobs_of_owner", "owner", "n"),
 )
 
-#: Each requester's turn, and the front of its jobs' rotation (``rendezvous.policy.turns``).
+#: Each requester's turn, and the operator's limit on its cores.
 requesters = Table(
     "requesters",
     metadata,
     Column("owner", String, primary_key=True),
     Column("turn_s", Double, nullable=False),
-    Column("front_s", Double, nullable=False),
+    Column("max_cores", Integer),
+    sqlite_with_rowid=False,
+)
+
+#: What each job holds on each worker (``rendezvous.policy.shares.Holding``).
+holdings = Table(
+    "holdings",
+    metadata,
+    *(Column(name, Number, primary_key=True) for name in ("worker", "job", "is_call")),
+    *(Column(name, Integer, nullable=False) for name in ("cores", "leased")),
+    *(Column(name, Double, nullable=False) for name in ("since", "first_s", "start_s", "call_s", "waited_s")),
+    sqlite_with_rowid=False,
+)
+
+#: The core-seconds of the calls that ended on each day since 1970.
+core_usage = Table(
+    "core_usage",
+    metadata,
+    Column("day", Integer, primary_key=True),
+    Column("owner", String, primary_key=True),
+    Column("worker", Number, primary_key=True),
+    Column("used_s", Double, nullable=False),
     sqlite_with_rowid=False,
 )
 
@@ -137,6 +156,8 @@ tasks = Table(
     Column("refunded", Double),
     #: The sort key within a queue, combining priority and age (``rendezvous.policy.order.rank``).
     Column("rank", Double, nullable=False, server_default=text("0")),
+    #: The run time that the worker reported with the result of a task without URLs.
+    Column("ran_s", Double),
 )
 _PENDING, _WAITING, _ACTIVE = Status.PENDING.value, Status.WAITING.value, Status.ACTIVE.value
 partial("tasks_ready", tasks.c.lane, tasks.c.rank, tasks.c.seq, where=f"status = '{_PENDING}'")

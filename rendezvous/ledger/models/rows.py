@@ -90,7 +90,7 @@ class TaskRow(msgspec.Struct, gc=False):
     is_unpaid: bool = False
     #: The number of the task's job if that has the queue to itself, and otherwise 0.
     queue_job: int = 0
-    #: The run time in the worker's report of the current attempt. Not stored.
+    #: The run time in the worker's report of the current attempt. It is stored only with a result.
     ran_s: float | None = None
 
     @property

@@ -113,6 +113,10 @@ class CallReader(Reader):
                 active.append(ActiveCalls(WorkerRef(row.address, row.instance), row.tasks, cores))
         return active
 
+    def list_core_limits(self) -> dict[str, int]:
+        rows = self._database.rows("SELECT owner, max_cores FROM requesters WHERE max_cores IS NOT NULL")
+        return {row.owner: row.max_cores for row in rows}
+
     def job_attempts(self, job: JobView, *, now: float) -> JobAttempts:
         """Return a sample of a job's attempts. It assumes that calls start in roughly the order of submission."""
         sql = "SELECT count(*) AS tasks FROM archive WHERE job = (SELECT n FROM jobs WHERE id = :job)"

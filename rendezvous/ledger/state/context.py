@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from rendezvous.ledger.db.writer import Writer
@@ -27,3 +28,5 @@ class TransactionContext(Protocol):
     def write(self) -> None: ...
 
     def adjust_queue(self, queue: int, *, tasks: int = 0, ready: int = 0) -> None: ...
+
+    def list_loaded_workers(self) -> Iterable[int]: ...

@@ -442,7 +442,7 @@ class Hosts:
         """Return the ``turn_s`` and ``opens_at`` of a new queue."""
         if not job:
             return 0.0, opens_at(self.host(host).bucket, now=self._tx.now)
-        state = self.jobs.edit(job)  # a new job's turn is fixed from now on
+        state = self.jobs.get(job)
         return state.turn_s, state.opens_at
 
     def _load_job_queues(self, job: int) -> dict[tuple[str, int], int]:

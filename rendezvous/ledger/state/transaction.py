@@ -76,7 +76,7 @@ RENEW: Final = Sql("""
 COMPLETE: Final = Sql("""
     UPDATE tasks SET status = 'completed', attempts = :attempts, result = :result, result_bytes = :result_bytes,
         accepted = :accepted, finished_at = :finished_at, reason = :reason, detail = :detail, lease_until = NULL,
-        passed_until = NULL, events = :events, last_event = :last_event
+        passed_until = NULL, ran_s = :ran_s, events = :events, last_event = :last_event
     WHERE tasks.seq = :seq AND tasks.last_event = :was_last_event
 """)
 #: All other transitions, which requeue a task, resume its lease or finish it without a result.
@@ -320,6 +320,9 @@ class Transaction:
     def _workers_of(self, addresses: Iterable[str]) -> list[WorkerRow]:
         return [self._cache_worker(columns) for columns in self.db.rows(WORKERS_OF, addresses=list(addresses))]
 
+    def list_loaded_workers(self) -> Iterable[int]:
+        return self._workers
+
     def _cache_worker(self, columns: Any) -> WorkerRow:
         number, address, instance, boots, *rest = columns
         worker = self._workers.get(number)
@@ -330,8 +333,6 @@ class Transaction:
 
     def add(self, row: TaskRow) -> None:
         """Count a new task and record its first event. The caller inserts its row."""
-        if row.queue_job:
-            self.job_queues.catch_up(row.queue_job, self.fleet)
         self._adjust_count(row.job, row.status, 1)
         self.adjust_queue(row.lane, tasks=1, ready=row.status is Status.PENDING)
         self._append_event(row, Transition.SUBMIT, None, Actor.REQUESTER)
@@ -389,19 +390,11 @@ class Transaction:
         self._append_event(row, transition, source, by, who=who, reason=reason, detail=detail)
 
     def _end_grant(self, row: TaskRow, transition: Transition) -> None:
-        """Charge a task's job for the time that it used."""
         self.hosts.finished[row.host] += 1
-        if not row.queue_job:
-            return
-        job = self.job_queues.edit(row.job)
-        used_s = self.now - (row.granted_at or self.now)
-        if row.ran_s is not None:
-            used_s = min(used_s, row.ran_s)
-            job.record_run_time(row.requirements.cores * used_s)
+        if row.queue_job:  # a released call has usually not started, and an expired one may be resumed
+            self.job_queues.end_task(row, has_started=transition not in (Transition.RELEASE, Transition.EXPIRE_LEASE))
+        if transition is not Transition.COMPLETE or not row.queue_job:
             row.ran_s = None
-        elif transition is Transition.RELEASE:  # it has usually not started
-            used_s = 0.0
-        job.end_task(row.requirements.cores * used_s)
 
     def _append_event(
         self,

@@ -26,6 +26,7 @@ from rendezvous.ledger.tasks.faults import list_own_faults
 from rendezvous.ledger.tasks.renewals import may_resume, postpone_expiry, regrant_with_same_fence, renew_lease
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
+from rendezvous.ledger.tasks.worker_shares import is_divided
 from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import check_paused
 from rendezvous.policy.rate_limit import effective_rate
@@ -87,7 +88,7 @@ def grant(tx: Transaction, polls: Sequence[PollState]) -> None:
 def _replace_contested_offers(
     ready: ReadyTasks, polls: Sequence[PollState], tasks: Mapping[TaskId, TaskRow]
 ) -> set[TaskId]:
-    """Change the claims that could take another job's turn into requests for any task, and return their offers.
+    """Change the claims that could take another job's share into requests for any task, and return their offers.
 
     Those of a local pool are changed too, because its calls start in order.
     """
@@ -179,8 +180,8 @@ def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:
     fence = tx.next("fence", by=len(picks))
     for pick, row in zip(picks, rows, strict=True):
         if _fail_if_ungrantable(tx, row):
-            if (job := tx.job_queues.find(row)) is not None:
-                job.end_task(0.0)
+            if row.queue_job:
+                tx.job_queues.undo_start(row, pick.poll.worker.n)
             continue
         poll, worker = pick.poll, pick.poll.worker
         lease_s = tx.lease_s(row.requirements.kind)
@@ -245,6 +246,9 @@ def _build_grants(tx: Transaction, poll: PollState) -> tuple[Granted, ...]:
     body_bytes = 0
     for row, body, lease_s, again in poll.granted:
         task = _build_task_body(tx, row, body)
+        if is_divided(row.requirements, poll.op.facts):
+            holding = tx.job_queues.get_holdings(poll.worker.n).get((row.job, True))
+            task = replace(task, job_cores=max(1, holding.cores) if holding else None)
         body_bytes += 0 if task.request is None else len(task.request.body)
         if body_bytes > _MAX_BODY_BYTES_PER_POLL:
             break

@@ -23,6 +23,7 @@ from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.faults import check_faults, has_other_worker, is_suspected
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
+from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
 from rendezvous.policy.claim_limits import check_calls, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, decide
@@ -96,6 +97,17 @@ class Claimant:
         if not requirements.rules.uses_process:
             return None
         return self.usage.check_room(requirements.resources, self.poll.op.facts.resources)
+
+    @cached_property
+    def shares(self) -> WorkerShares:
+        return WorkerShares(self.tx, self.poll.worker.n, self.poll.op.facts)
+
+    def count_calls(self, requirements: Requirements) -> int:
+        """Return the calls that count towards the worker's limit. Prefetched ones must not keep a core idle."""
+        facts = self.poll.op.facts
+        if not is_divided(requirements, facts) or check_calls(facts.limits, is_call=True, held=self.calls_held) is None:
+            return self.calls_held
+        return self.calls_held if self.shares.must_wait(requirements) else self.calls_held - self.shares.count_waiting()
 
     @cached_property
     def excluded_hosts(self) -> frozenset[int]:
@@ -238,7 +250,7 @@ class Claimants:
                 host_held=claimant.held_by_host[number],
                 plugins_held=claimant.plugins_held,
                 renders_held=claimant.renders_held,
-                calls_held=claimant.calls_held,
+                calls_held=claimant.count_calls(requirements),
                 job_held=claimant.held_by_job.get(requirements.job, 0),
                 others=slow and self._has_other_work(poll),
             ),

@@ -2,8 +2,8 @@
 
 Tasks wait in *host queues* (the ``lanes`` table), one per host and set of requirements (the ``demands`` table). Only
 the best open, non-empty queues are read, and only as deep as needed. The cost of a claim therefore does not depend on
-the number of pending tasks. Tasks that take turns have a queue per job instead, and their requirements name the
-requester. The best of those queues is that of the job whose turn is next.
+the number of pending tasks. Tasks without URLs have a queue per job instead, and their requirements name the
+requester. The best of those queues differs from worker to worker, so each has its own heap.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import heapq
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
@@ -21,6 +21,7 @@ from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.job_queues import JobState
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimants
+from rendezvous.ledger.tasks.worker_shares import Head, Heap
 from rendezvous.policy.claim_limits import CONNECTED_BONUS_S
 from rendezvous.policy.eligibility import Requirements
 from swarm.wire.workers import TaskFilter
@@ -47,6 +48,12 @@ _ACCEPTED_QUEUES: Final = Sql(
     AND NOT EXISTS (
         SELECT 1 FROM json_each(:deny) AS j WHERE '.' || hosts.host || ':' LIKE CAST(j.value AS TEXT) ESCAPE '!')
     """)
+)
+#: The same for some jobs, found through ``lanes_of_host``.
+_QUEUES_OF_JOBS: Final = Sql(
+    _READY_QUEUES.replace("demand = :demand", "demand + 0 = :demand").format(
+        "AND lanes.host = :host AND lanes.job IN (SELECT value FROM json_each(:jobs))"
+    )
 )
 #: The first tasks of each queue.
 READY_TASKS: Final = Sql(
@@ -77,11 +84,6 @@ class QueueCursor:
     job: JobState | None = None
 
     @property
-    def turn_s(self) -> float:
-        """The turn of its job, or 0 for a shared queue."""
-        return 0.0 if self.job is None else self.job.turn_s
-
-    @property
     def is_open(self) -> bool:
         """False once its host is out of tokens, or its job has reached its limit."""
         return self.host.left >= 1 and not (self.job is not None and self.job.is_full)
@@ -92,13 +94,8 @@ class QueueCursor:
         return self.is_open and not self.exhausted and self.host.left >= 1 + len(self.loaded) - self.consumed
 
 
-#: The next task of a queue, as (turn, rank, seq, queue number).
-HeapEntry = tuple[float, float, int, int]
-Heap = list[HeapEntry]
-
-
 class HostQueues:
-    """The host queues that one transaction has read, as one heap of queue heads per set of requirements.
+    """The host queues that one transaction has read, as heaps of queue heads.
 
     A batch has few polls, so its claimants share one order of queues.
 
@@ -123,7 +120,7 @@ class HostQueues:
         #: The same for function calls, which need a free process. One more shows whether any other job is waiting.
         self._call_limit: Final = min(self._read_limit, claimants.count_call_slots() + reserved) + 1
         self._limits: Final[dict[int, int]] = {}
-        self._heaps: Final[dict[int, Heap]] = {}
+        self._heads: Final[dict[int, list[Head]]] = {}
 
     def load_heaps(self, requirements: Mapping[int, Requirements]) -> None:
         """Read the queue heads for several sets of requirements in one batch."""
@@ -133,23 +130,31 @@ class HostQueues:
         found = self._tx.db.each(READY_QUEUES, batch)
         self._tx.job_queues.load(job for rows in found for _, _, _, job, *_ in rows if job)
         for number, rows in zip(requirements, found, strict=True):
-            self._build_heap(number, rows)
+            self._build_heaps(number, requirements[number], rows)
 
-    def get_heap(self, number: int) -> Heap:
-        """Return the heap of queue heads for a set of requirements."""
-        if number not in self._heaps:  # no claimant was eligible when the heaps were first loaded
-            self._build_heap(number, self._tx.db.rows(READY_QUEUES, demand=number, limit=self._read_limit))
-        heap = self._heaps[number]
-        while heap and heap[0][0] != (turn_s := self.cursors[heap[0][-1]].turn_s):  # served from another queue
-            heapq.heapreplace(heap, (turn_s, *heap[0][1:]))
-        return heap
+    def list_heads(self, number: int, requirements: Requirements) -> list[Head]:
+        """Return the heaps that have tasks with these requirements."""
+        if number not in self._heads:  # no claimant was eligible when the heaps were first loaded
+            self.load_heaps({number: requirements})
+        return [head for head in self._heads[number] if head.heap and not (head.job and head.job.is_full)]
 
-    def _build_heap(self, requirements: int, rows: Sequence[Sequence[Any]]) -> None:
-        filters, connected = self._claimants.host_filters, self._claimants.connected_hosts
-        if filters and len(rows) == self._read_limit:  # the accepted hosts may be far down the list
-            accepted = (row for rules in filters for row in self._read_accepted(requirements, rules))
-            rows = list({row[0]: row for row in (*rows, *accepted)}.values())
-        heap = self._heaps[requirements] = []
+    def _read_further(self, number: int, rows: Sequence[Sequence[Any]]) -> Iterator[Sequence[Any]]:
+        """Yield the queues that may go next although they are far down the list."""
+        _, _, _, job, host, *_ = rows[0]
+        if not job:
+            for rules in self._claimants.host_filters:
+                yield from self._read_accepted(number, rules)
+        elif jobs := self._tx.job_queues.list_holding_jobs():
+            holders = self._tx.db.rows(_QUEUES_OF_JOBS, demand=number, host=host, jobs=jobs, limit=len(jobs))
+            yield from holders
+            yield from self._tx.db.rows(READY_QUEUES, demand=number, limit=len(rows) + len(holders))
+
+    def _build_heaps(self, number: int, requirements: Requirements, rows: Sequence[Sequence[Any]]) -> None:
+        connected = self._claimants.connected_hosts
+        if rows and len(rows) == self._limits[number]:
+            rows = list({row[0]: row for row in (*rows, *self._read_further(number, rows))}.values())
+            self._tx.job_queues.load(job for _, _, _, job, *_ in rows if job)
+        heaps: defaultdict[JobState | None, Heap] = defaultdict(list)
         for queue_n, rank, seq, job_n, *columns in rows:
             host = self._tx.hosts.cache_row(columns)
             # Only one task can reuse an idle connection. More would each open their own.
@@ -158,10 +163,10 @@ class HostQueues:
             )
             bonus_s = CONNECTED_BONUS_S if is_idle else 0.0
             job = self._tx.job_queues.get(job_n) if job_n else None
-            queue = self.cursors[queue_n] = QueueCursor(queue_n, host, requirements, [(rank, seq)], job=job)
-            heap.append((queue.turn_s, rank - bonus_s, seq, queue_n))
-        heapq.heapify(heap)
-        self._prefetch(seq for _, _, seq, _ in heap)
+            self.cursors[queue_n] = QueueCursor(queue_n, host, number, [(rank, seq)], job=job)
+            heapq.heappush(heaps[job], (rank - bonus_s, seq, queue_n))
+        self._heads[number] = [Head(heap, requirements, job) for job, heap in heaps.items()]
+        self._prefetch(seq for _, _, seq, *_ in rows)
 
     def _read_accepted(self, requirements: int, rules: TaskFilter) -> Sequence[Sequence[Any]]:
         allow, deny = (
@@ -179,7 +184,7 @@ class HostQueues:
         if queue.consumed < len(queue.loaded):
             rank, seq = queue.loaded[queue.consumed]
             queue.consumed += 1
-            heapq.heappush(heap, (queue.turn_s, rank, seq, queue.n))
+            heapq.heappush(heap, (rank, seq, queue.n))
 
     def _load_more(self, heap: Heap, first: QueueCursor) -> None:
         """Read further into a queue, and in the same statement into those that may need it next."""

@@ -41,10 +41,6 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
     held_s = tx.now - (row.granted_at or tx.now)
     if held_s < row.max_run_s or row.requirements.rules.times_itself:
         until = max(until, _compute_lease_end(tx, row))
-        if row.queue_job:
-            tx.job_queues.edit(row.job).renew_task(
-                held_s=held_s, extension_s=until - (row.lease_until or until), cores=row.requirements.cores
-            )
         row.lease_until = until
         tx.transition(row, Transition.RENEW, Status.ACTIVE, Actor.ASSIGNEE)
     return until - tx.now
@@ -88,8 +84,12 @@ def resume_running_call(tx: Transaction, row: TaskRow, worker: int, fence: int) 
     if not may_resume(tx, row, worker, fence) or not _has_time_left(tx, row):
         return False
     job = tx.job_queues.find(row)
-    if row.status is Status.PENDING and job is not None and job.is_full:  # another call has taken its place
-        return False
+    if (
+        row.status is Status.PENDING
+        and job
+        and (job.is_full or tx.job_queues.exceeds_core_limit(job, row.requirements))
+    ):
+        return False  # another call has taken its place
     if not _is_affordable(tx, row, worker):
         return False
     _count_as_running(tx, row, worker)
@@ -108,8 +108,8 @@ def _count_as_running(tx: Transaction, row: TaskRow, worker: int) -> None:
     """Charge a requeued call to its job's share and to the spending limits, as a grant does."""
     if row.status is Status.ACTIVE:
         return
-    if row.queue_job:
-        tx.job_queues.edit(row.job).start_task()
+    if job := tx.job_queues.find(row):
+        tx.job_queues.start_task(job, worker, row.requirements, is_prefetched=False)
     if row.reward_wei != "0":
         tx.money.reserve(row, worker)
 

@@ -19,8 +19,9 @@ from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, 
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
 from rendezvous.ledger.tasks.faults import is_suspected
-from rendezvous.ledger.tasks.host_queues import Heap, HeapEntry, HostQueues, QueueCursor
+from rendezvous.ledger.tasks.host_queues import HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
+from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
 from rendezvous.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
 from rendezvous.policy.eligibility import (
     NEEDS_JSON,
@@ -45,6 +46,7 @@ _AWAITS_RECOVERY: Final = Refusal(
     RefusalCode.PAUSED, "paid work waits because the root was restored or its ledger went back; see swarm-root recovery"
 )
 _AWAITS_NONCE: Final = Refusal(RefusalCode.PAUSED, "paid work waits until the root has reached its Ethereum node")
+_NO_FREE_CORE: Final = Refusal(RefusalCode.CONCURRENCY_LIMIT, "all of this worker's cores are held")
 _OTHER_PROGRAM: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the job does not belong to the program of this worker")
 
 #: A loose index scan: one step per set of requirements, regardless of the number of queues.
@@ -109,12 +111,27 @@ class ReadyTasks:
             return _OTHER_PROGRAM
         refusal = refusal or self._claimants.by_worker[poll.worker.n].check_room(row.requirements)
         if refusal is None or refusal.code is RefusalCode.CONCURRENCY_LIMIT:  # a free slot would not help
-            refusal = _check_job_limit(self._tx.job_queues.find(row)) or refusal
+            refusal = self._check_share(poll, row) or refusal
         if refusal is None and row.requirements.has_urls and self._find_swarm_wait_s() is not None:
             return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
             return Refusal(RefusalCode.HOST_PACED, f"{state.host} has reached its rate limit", retry_after_s=1.0)
         return refusal
+
+    def _check_share(self, poll: PollState, row: TaskRow) -> Refusal | None:
+        job = self._tx.job_queues.find(row)
+        if job is None:
+            return None
+        shares = self._claimants.by_worker[poll.worker.n].shares
+        if job.is_full:
+            limit = number_of(job.running, "running task")
+            message = f"the job is at its limit of {limit} (max_running, or a pool's max_workers)"
+            return Refusal(RefusalCode.JOB_LIMIT, message)
+        if self._tx.job_queues.exceeds_core_limit(job, row.requirements):
+            limit = number_of(job.requester.max_cores or 0, "core")
+            message = f"the call would exceed the operator's limit of {limit} for {row.owner} (swarm-root keys cores)"
+            return Refusal(RefusalCode.JOB_LIMIT, message)
+        return _NO_FREE_CORE if shares.must_wait(row.requirements) and not shares.may_prefetch(job) else None
 
     def take(
         self, poll: PollState, seq: int, host: HostState, requirements: Requirements, *, job: JobState | None = None
@@ -130,7 +147,8 @@ class ReadyTasks:
             host.apply_program_rates(self._programs, now=self._tx.now)
         host.take()
         if job is not None:
-            self._tx.job_queues.edit(job.n).start_task()
+            must_wait = self._claimants.by_worker[poll.worker.n].shares.must_wait(requirements)
+            self._tx.job_queues.start_task(job, poll.worker.n, requirements, is_prefetched=must_wait)
         self._tx.fleet.shares.served(requirements.tier)
         self._claimants.record_grant(poll, host, requirements)
         self._tx.fleet.room_keepers.record_grant(_name_size(requirements), poll.worker.n)
@@ -138,13 +156,13 @@ class ReadyTasks:
             self._swarm.take()
 
     def has_rivals(self, poll: PollState, job: int) -> bool:
-        """Return whether this worker could take the tasks of another job that takes turns with the given one.
+        """Return whether this worker could take the tasks of another job that shares cores with the given one.
 
         Calls with reservations are rivals of their own job's other calls too.
         """
         for number, requirements in self._list_eligible(poll):
             if requirements.rules.takes_turns:
-                rivals = (self._queues.cursors[entry[-1]].job for entry in self._queues.get_heap(number))
+                rivals = (head.job for head in self._queues.list_heads(number, requirements))
                 if any(requirements.resources or rival is None or rival.n != job for rival in rivals):
                     return True
         return False
@@ -190,9 +208,9 @@ class ReadyTasks:
                 if heads:
                     self.retry_after_s = PARKING_PAUSE_S
                 return None
-            heap, requirements = heads[0] if len(heads) == 1 else self._choose_heap(heads)
+            heap, requirements, _ = heads[0] if len(heads) == 1 else self._choose_head(claimant, heads)
             entry = heapq.heappop(heap)
-            _, _, seq, queue_n = entry
+            _, seq, queue_n = entry
             queue = queues.cursors[queue_n]
             if not queue.is_open:
                 continue  # drop the queue from this transaction
@@ -212,23 +230,27 @@ class ReadyTasks:
             to_advance, self._to_advance = self._to_advance, None
             self._queues.push_next(*to_advance)
 
-    def _list_heads(
-        self, claimant: Claimant, eligible: Sequence[tuple[int, Requirements]]
-    ) -> list[tuple[Heap, Requirements]]:
-        """Return the heaps to choose from, without the calls that do not fit on this worker now."""
-        heads = [(heap, requirements) for number, requirements in eligible if (heap := self._queues.get_heap(number))]
-        if not any(claimant.check_room(requirements) for _, requirements in heads):
-            return heads
-        calls = [head for head in heads if head[1].rules.uses_process]
-        others = [head for head in heads if not head[1].rules.uses_process]
-        return others + self._select_calls(claimant, calls)
+    def _list_heads(self, claimant: Claimant, eligible: Sequence[tuple[int, Requirements]]) -> list[Head]:
+        """Return the heaps to choose from, without the calls that this worker has no room for now."""
+        calls: list[Head] = []
+        others: list[Head] = []
+        for number, requirements in eligible:
+            heads = calls if requirements.rules.uses_process else others
+            heads += self._queues.list_heads(number, requirements)
+        if not calls:
+            return others
+        shares, jobs = claimant.shares, self._tx.job_queues
+        calls = [head for head in calls if not (head.job and jobs.exceeds_core_limit(head.job, head.requirements))]
+        if any(claimant.check_room(head.requirements) for head in calls):
+            calls = self._select_calls(claimant, calls)
+        if calls and shares.must_wait(calls[0].requirements):
+            calls = shares.choose_prefetch(self._list_due(calls))
+        return others + calls
 
-    def _select_calls(
-        self, claimant: Claimant, calls: list[tuple[Heap, Requirements]]
-    ) -> list[tuple[Heap, Requirements]]:
+    def _select_calls(self, claimant: Claimant, calls: list[Head]) -> list[Head]:
         """Return the calls that fit. If the next one does not, they may have to leave room for it."""
-        fitting = [head for head in calls if not claimant.check_room(head[1])]
-        _, waiting = self._choose_heap(calls)
+        fitting = [head for head in calls if not claimant.check_room(head.requirements)]
+        waiting = self._choose_head(claimant, calls).requirements
         if not claimant.check_room(waiting):
             return fitting
         keepers, poll = self._tx.fleet.room_keepers, claimant.poll
@@ -268,24 +290,23 @@ class ReadyTasks:
             for _, requirements in self._ready_requirements()
         )
 
-    def _choose_heap(self, heads: Sequence[tuple[Heap, Requirements]]) -> tuple[Heap, Requirements]:
-        """Return the heap with the best task in the tier that is served next."""
-        tiers = {requirements.tier for _, requirements in heads}
-        tier = self._tx.fleet.shares.next(tiers) if len(tiers) > 1 else min(tiers)
-        heads = [head for head in heads if head[1].tier == tier]
-        best = min(heads, key=_get_rank)
-        priority = best[1].priority
-        if priority is None:
-            return best
-        # Rank decides which priority is due. A higher one must not be worse off because its tasks are younger.
-        due = (head for head in heads if head[1].priority is not None and head[1].priority >= priority)
-        return min(due, key=self._get_turn)
+    def _choose_head(self, claimant: Claimant, heads: list[Head]) -> Head:
+        due = self._list_due(heads)
+        return due[0] if len(due) == 1 else claimant.shares.choose(due)
 
-    def _get_turn(self, head: tuple[Heap, Requirements]) -> tuple[float, HeapEntry]:
-        """Return the sort key of a heap of one requester's jobs."""
-        entry = head[0][0]
-        job = self._queues.cursors[entry[-1]].job
-        return 0.0 if job is None else job.requester.turn_s, entry
+    def _list_due(self, heads: list[Head]) -> list[Head]:
+        """Return the heap with the best task in the tier that is served next, and the jobs that compete with it."""
+        if len(heads) == 1:
+            return heads
+        tiers = {head.requirements.tier for head in heads}
+        tier = self._tx.fleet.shares.next(tiers) if len(tiers) > 1 else min(tiers)
+        heads = [head for head in heads if head.requirements.tier == tier]
+        best = min(heads, key=lambda head: head.rank)
+        priority = best.requirements.priority
+        if priority is None or best.job is None:
+            return [best]
+        # Rank decides which priority is due. A higher one must not be worse off because its tasks are younger.
+        return [head for head in heads if head.job and (head.requirements.priority or 0) >= priority]
 
     # Setting tasks aside
 
@@ -344,6 +365,7 @@ def _is_full(claimant: Claimant, requirements: Requirements) -> bool:
     return bool(
         are_plugins_full(limits, requirements.kind, claimant.plugins_held)
         or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
+        or (requirements.rules.uses_process and claimant.shares.must_wait(requirements))
         or check_max_per_worker(requirements.max_per_worker, held=claimant.held_by_job[requirements.job])
         or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
     )
@@ -352,20 +374,6 @@ def _is_full(claimant: Claimant, requirements: Requirements) -> bool:
 def _name_size(requirements: Requirements) -> tuple[object, ...]:
     """Return the key of the calls that wait for the same room."""
     return requirements.kind, requirements.owner, requirements.resources
-
-
-def _get_rank(head: tuple[Heap, Requirements]) -> tuple[float, int]:
-    _, rank, seq, _ = head[0][0]
-    return rank, seq
-
-
-def _check_job_limit(job: JobState | None) -> Refusal | None:
-    if job is None or not job.is_full:
-        return None
-    return Refusal(
-        RefusalCode.JOB_LIMIT,
-        f"the job is at its limit of {number_of(job.running, 'running task')} (max_running, or a pool's max_workers)",
-    )
 
 
 def _check_pay(row: TaskRow, facts: WorkerFacts) -> Refusal | None:

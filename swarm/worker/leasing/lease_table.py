@@ -71,6 +71,9 @@ class Lease:
     may_render: bool = False
     #: The task calls a ``@swarm.task`` function.
     is_call: bool = False
+    job: str = ""
+    #: The job's share of the cores, if the root has set one.
+    job_cores: int | None = None
     #: The site asked for a pause, or the swarm was paused, while the task was waiting. It must send no request.
     is_withdrawn: bool = False
     #: The task has been counted towards the worker's throughput before its report.

@@ -17,6 +17,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -132,6 +133,7 @@ class StateMachine(LeaseTable):
     def report(self, entry: Entry, now: float) -> bool:
         """Queue an outcome for the next poll, if its lease is still held."""
         if queued := super().report(entry, now):
+            self._refill_share(self._leases[entry.fence])
             self._count_finished(self._leases[entry.fence], now)
         if self._claims.is_delayed and is_push_back(entry):  # the root must stop the other workers
             self.end_batch()
@@ -141,7 +143,17 @@ class StateMachine(LeaseTable):
         """Free a slot like ``uploading``. If the report is delayed, count the task towards the throughput now."""
         if (is_held := self.uploading(fence)) and self._claims.is_delayed:
             self._count_finished(self._leases[fence], now)
+        if is_held:
+            self._refill_share(self._leases[fence])
         return is_held
+
+    def _refill_share(self, ended: Lease) -> None:
+        """End the batch if a job's core has become idle, because other jobs' prefetched calls cannot use it."""
+        if not ended.job_cores or not ended.job_cores < self.concurrency.processes <= self.working:
+            return
+        own = (lease for lease in reversed(self._leases.values()) if lease.job == ended.job and lease.is_working)
+        if len(list(islice(own, ended.job_cores))) < ended.job_cores:
+            self.end_batch()
 
     def _count_finished(self, lease: Lease, now: float) -> None:
         if not lease.is_counted:
@@ -397,7 +409,9 @@ class StateMachine(LeaseTable):
             held, now, is_alone=self._is_alone, limits_browser=self._handshake.root_accepts_rendering
         )
         if self.concurrency.processes and self._handshake.root_accepts_optional_urls:
-            return msgspec.structs.replace(limits, call_slots=self.demand.compute_call_slots(held, now))
+            finished = Counter(lease.job for lease in held if lease.job_cores and not lease.is_working)
+            slots = self.demand.compute_call_slots(held, now)
+            return msgspec.structs.replace(limits, call_slots=slots, finished_calls=dict(finished))
         return limits
 
     def wait_s(self, now: float) -> float:
@@ -569,6 +583,7 @@ class StateMachine(LeaseTable):
                 lease.is_paid = grant.task.voucher_wei is not None
                 lease.may_render = "render" in grant.task.spec
                 lease.is_call = is_call(grant.task.kind, has_urls=bool(grant.task.urls))
+                lease.job, lease.job_cores = grant.task.job, grant.task.job_cores
                 self._add(lease)
                 held.add(task)
                 capacity -= 1

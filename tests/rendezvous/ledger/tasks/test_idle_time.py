@@ -1,4 +1,4 @@
-"""Work that was done while no rival waited does not count against a requester or job."""
+"""Earlier work does not count against a requester or job."""
 
 import pytest
 import uuid_utils
@@ -60,7 +60,7 @@ def test_finished_call_leaves_no_debt(world, rival, has_stuck_job):
 
 @both_levels
 @pytest.mark.parametrize("has_backlog", [False, True])
-def test_running_call_counts_only_from_the_arrival_of_a_rival(world, rival, has_backlog):
+def test_running_call_counts_only_until_it_ends(world, rival, has_backlog):
     submit_long_call(world)
     (lease,) = world.claim(ALICE, facts=FACTS)
     queued = submit_long_call(world) if has_backlog else None
@@ -69,4 +69,4 @@ def test_running_call_counts_only_from_the_arrival_of_a_rival(world, rival, has_
     run_for(world, lease, 20)
     complete(world, ALICE, lease, 620.0)
     world.poll(BOB, facts=FACTS)
-    assert count_calls_before(world, queued or submit_long_call(world)) == pytest.approx(20, abs=3)
+    assert count_calls_before(world, queued or submit_long_call(world)) <= 3

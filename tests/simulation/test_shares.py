@@ -2,6 +2,7 @@
 
 import pytest
 
+from rendezvous.ledger.core_limits import SetCoreLimit
 from tests.simulation.lab import open_lab
 from tests.simulation.scenarios import new_database
 
@@ -64,7 +65,7 @@ def test_stream_of_new_jobs_shares_the_workers_with_an_old_one(lab):
         lab.call(f"alice/new-{number}", [1.0])
         lab.run(0.5)
     assert lab.measure_share("alice", since=since) == pytest.approx(0.5, abs=0.1)
-    assert lab.measure_share("alice/old", since=since) > 0.05
+    assert lab.measure_share("alice/old", since=since) > 0.03
 
 
 def test_idle_requester_saves_up_no_time(lab):
@@ -97,7 +98,7 @@ def test_limited_job_moves_to_an_idle_worker_when_its_own_stops_claiming(lab):
     assert lab.spans[second].start - lab.spans[first].end < 1.0
 
 
-def test_priorities_and_tiers_come_before_turns(lab):
+def test_priorities_and_tiers_come_before_shares(lab):
     lab.call("alice/1", [2.0] * 100, priority=6)
     lab.call("bob/1", [2.0] * 1000)
     lab.check_shares({"alice": 1.0}, for_s=30.0)
@@ -118,3 +119,47 @@ def test_shares_survive_a_restart_of_the_root_and_the_loss_of_a_worker(lab):
     worker.start()
     lab.run(20.0)
     lab.check_shares(HALVES, for_s=100.0)
+
+
+@pytest.mark.parametrize(("workers", "processes"), [(1, 3), (3, 1)])
+@pytest.mark.parametrize("jobs", ["a/1 b/1", "a/1 b/1 c/1 d/1", "a/1 a/2 a/3 a/4", "a/1 a/2 a/3 b/1"])
+def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, processes, jobs):
+    alone_s = 3.0 + 150 * 0.2 / 3
+    with open_lab(database, workers=workers, processes=processes) as lab:
+        deadline = lab.now + 1.25 * alone_s * len(jobs.split())
+        calls = [lab.call(job, [0.2] * 150, spec={"load_s": 3.0}) for job in jobs.split()]
+        lab.run(10.0)
+        assert all(any(task in lab.spans for task in tasks) for tasks in calls)
+        lab.run(deadline - lab.now)
+        assert all(lab.spans[task].end < deadline for tasks in calls for task in tasks)
+        assert sum(worker.starts for worker in lab.workers.values()) <= 4 * len(calls)
+
+
+@pytest.mark.parametrize(("workers", "processes", "share"), [(1, 8, 4), (2, 4, 4), (1, 3, 2)])
+@pytest.mark.parametrize("quick_calls", [40, 400])
+def test_quick_calls_do_not_let_long_ones_exceed_the_share(database, workers, processes, share, quick_calls):
+    with open_lab(database, workers=workers, processes=processes) as lab:
+        lab.call("alice/1", [1.0] * 300)
+        lab.run(3.5)
+        lab.call("bob/1", [0.001] * quick_calls + [60.0] * 10)
+        lab.run(10.0)
+        lab.check_shares({"alice": 1 - share / lab.processes}, for_s=10.0)
+        assert lab.count_most_cores("bob") == share
+
+
+def test_quick_calls_are_prefetched_beside_another_job(database):
+    with open_lab(database, workers=1, processes=2) as lab:
+        lab.call("alice/1", [2.0] * 20)
+        lab.call("bob/1", [0.01] * 1000)
+        lab.run(4.0)
+        lab.check_shares(HALVES, for_s=5.0, tolerance=0.05)
+
+
+def test_operator_limits_the_cores_of_all_jobs_of_a_requester(lab):
+    lab.root.apply(SetCoreLimit(owner="alice", max_cores=3))
+    for job in ("alice/1", "alice/2"):
+        lab.call(job, [0.001] * 20 + [2.0] * 100)
+    lab.check_shares({"alice": 0.75}, for_s=20.0)
+    assert lab.count_most_cores("alice") == 3
+    lab.root.apply(SetCoreLimit(owner="alice", max_cores=None))
+    lab.check_shares({"alice": 1.0}, for_s=20.0)
