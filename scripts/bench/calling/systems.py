@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import compileall
 import contextlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from scripts.bench.environments import install_package
+from scripts.bench.environments import CACHE, install_package
+from tests.acceptance.harness import Scene
+from tests.acceptance.harness import command as build_command
 from tests.free_port import free_port
 
 PACKAGES = {"celery": "celery[redis]==5.7.0", "dask": "dask[distributed]==2026.11.0", "ray": "ray==2.61.0"}
@@ -24,6 +28,22 @@ REDIS_OPTIONS = {"celery": DURABLE, "celery-chunks": DURABLE, "celery-volatile":
 SYSTEMS = ("swarm", "ray", "dask", *REDIS_OPTIONS, "processes")
 #: The last release that sent large values as base64. Only ``values`` runs it.
 RELEASE = "d1a8c662"
+#: Release 0.3.0, which uploaded the arguments of each call separately.
+BASELINE = "9d0fdfe1"
+SENDS_CODE = ("drop-in", "sent", f"sent-{BASELINE}")
+#: The systems of ``costs``, and how each one groups calls.
+GROUPING = {
+    "drop-in": "by duration",
+    "sent": "no",
+    f"sent-{BASELINE}": "no",
+    "swarm": "no",
+    f"swarm-{BASELINE}": "no",
+    "processes": "no",
+    "joblib": "by duration",
+    "ray-pool": "4 per process",
+    "dask": "no",
+    "dask-submit": "no",
+}
 #: Ray and Dask probe outside addresses, so they run in a network namespace that has only loopback.
 ISOLATED = ("unshare", "--net", "--map-root-user", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh")
 #: These features add traffic that a single worker does not need.
@@ -61,10 +81,10 @@ def find_python(system: str) -> Path:
     return install_package(name, PACKAGES[name]) if name in PACKAGES else Path(sys.executable)
 
 
-def extract_release(directory: Path) -> Path:
-    """Write the packages of ``RELEASE`` to a new directory."""
+def extract_release(directory: Path, release: str = RELEASE) -> Path:
+    """Write the packages of a release to a new directory."""
     directory.mkdir()
-    archive = subprocess.check_output(["git", "archive", RELEASE, "swarm", "rendezvous"], cwd=PROJECT)
+    archive = subprocess.check_output(["git", "archive", release, "swarm", "rendezvous"], cwd=PROJECT)
     subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
     return directory
 
@@ -77,20 +97,24 @@ def find_program(system: str, mode: str) -> Path:
     return PROGRAMS / f"run_{system.partition('-')[0]}.py"
 
 
-def measure(
-    system: str, home: Path, *, mode: str, count: int, steps: int = 0, buffersize: int = 0, size_bytes: int = 0
-) -> dict[str, float]:
-    """Run a workload, and return the figures that it prints, with the time until the first result if it has one."""
-    home.mkdir()
-    environment = {
+def build_environment(home: Path) -> dict[str, str]:
+    return {
         "PATH": os.environ["PATH"],
         "PYTHONPATH": str(PROGRAMS),
         "HOME": str(home),
         "XDG_DATA_HOME": str(home),
         "SWARM_PROFILE": str(home / "absent.json"),
-        "BENCH_BUFFERSIZE": str(buffersize),
+        "BENCH_PID": str(os.getpid()),
         "RAY_USAGE_STATS_ENABLED": "0",
     }
+
+
+def measure(
+    system: str, home: Path, *, mode: str, count: int, steps: int = 0, buffersize: int = 0, size_bytes: int = 0
+) -> dict[str, float]:
+    """Run a workload, and return the figures that it prints, with the time until the first result if it has one."""
+    home.mkdir()
+    environment = build_environment(home) | {"BENCH_BUFFERSIZE": str(buffersize)}
     if system == RELEASE:
         environment["PYTHONPATH"] += f"{os.pathsep}{extract_release(home / 'source')}"
     command = [find_python(system), find_program(system, mode), mode, str(count), str(size_bytes or steps)]
@@ -107,4 +131,44 @@ def measure(
     figures: dict[str, float] = json.loads(process.stdout)
     if "ready_at" in figures:
         figures["start_s"] = figures.pop("ready_at") - started_at
+    return figures
+
+
+def find_source(system: str) -> Path:
+    """Return the directory with a system's version of this project, compiled as an installation would be."""
+    source = PROJECT
+    if system.endswith(BASELINE):
+        source = CACHE / f"source-{BASELINE}"
+        if not source.exists():
+            CACHE.mkdir(parents=True, exist_ok=True)
+            extract_release(source, BASELINE)
+    for package in ("swarm", "rendezvous"):
+        compileall.compile_dir(source / package, quiet=1)
+    return source
+
+
+def measure_costs(system: str, home: Path, counts: Mapping[str, int]) -> dict[str, dict[str, float]]:
+    """Run workloads of ``costs``, and return the figures of each. Sent code gets a root and one sandboxed worker."""
+    project = home / "project"
+    project.mkdir(parents=True)
+    for name in ("run_costs.py", "costs.py", "values.py", "workloads.py"):
+        shutil.copy(PROGRAMS / name, project)
+    source = find_source(system)
+    environment = build_environment(home) | {"PYTHONPATH": str(source)}
+    command = [find_python(system), "run_costs.py", system, json.dumps(counts)]
+    if system.startswith(("ray", "dask")):
+        command = [*ISOLATED, *command]
+    with Scene(home, cold_start=True, source=source) as scene:
+        if system in SENDS_CODE:
+            root = scene.root("--p2p", "off")
+            scene.worker(root, "--accept-code", "--p2p", "off", name="worker")
+            add_key = [*build_command("swarm-root"), "keys", "add", "requester", "bench", "--allow-code"]
+            added = subprocess.run(
+                [*add_key, "--data", root.data], cwd=home, env=environment, capture_output=True, text=True, check=True
+            )
+            environment |= {"SWARM_URL": root.url, "SWARM_KEY": added.stdout.strip()}
+        process = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
+    if process.returncode or "runs on this machine" in process.stderr:
+        sys.exit(f"error: {system} failed\n{process.stderr[-2000:]}")
+    figures: dict[str, dict[str, float]] = json.loads(process.stdout)
     return figures

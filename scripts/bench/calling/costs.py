@@ -1,0 +1,84 @@
+"""The workloads that are measured in the CPU time of all processes too. This module needs only the standard library."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import values
+import workloads
+
+SHARED_BYTES = 10**7
+#: The sizes of the argument and of the result.
+SIZES = {"10kB": (10_000, 8), "20kB": (20_000, 8), "1MB-in": (10**6, 8), "1MB-out": (8, 10**6)}
+
+#: Like ``Executor.map``.
+Map = Callable[..., Iterable[Any]]
+
+
+def increment(number: int) -> int:
+    return number + 1
+
+
+def pick(array: bytes, index: int) -> int:
+    return array[index]
+
+
+def read_cpu_s() -> float:
+    """Return the CPU time of the benchmark's descendants, including those that have exited."""
+    children: dict[int, list[tuple[int, int]]] = {}
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            fields = (path / "stat").read_text().rpartition(")")[2].split()
+            children.setdefault(int(fields[1]), []).append((int(path.name), sum(map(int, fields[11:15]))))
+    total_ticks = 0
+    pending = children[int(os.environ["BENCH_PID"])]
+    while pending:
+        pid, ticks = pending.pop()
+        total_ticks += ticks
+        pending += children.get(pid, ())
+    return total_ticks / os.sysconf("SC_CLK_TCK")
+
+
+def build_calls(workload: str, numbers: range) -> tuple[Sequence[Any], Iterable[Any]]:
+    """Return the arguments of ``map``, and the expected results."""
+    if workload == "items":
+        return (increment, numbers), map(increment, numbers)
+    count = len(numbers)
+    if workload == "shared":
+        array = values.build_value(numbers[0], SHARED_BYTES)
+        return (pick, [array] * count, numbers), map(partial(pick, array), numbers)
+    argument_bytes, result_bytes = SIZES[workload]
+    columns = numbers, [values.build_value(number, argument_bytes) for number in numbers], [result_bytes] * count
+    return (values.exchange, *columns), map(values.exchange, *columns)
+
+
+def measure(map_calls: Map, workload: str, numbers: range) -> dict[str, float]:
+    arguments, expected = build_calls(workload, numbers)
+    before_s = read_cpu_s()
+    started_at = time.perf_counter()
+    results = list(map_calls(*arguments))
+    took_s = time.perf_counter() - started_at
+    cpu_s = read_cpu_s() - before_s
+    if not all(result == value for result, value in zip(results, expected, strict=True)):
+        sys.exit(f"error: a result of {workload} is wrong")
+    return {"per_s": len(numbers) / took_s, "cpu_ms": 1e3 * cpu_s / len(numbers), "memory_mb": workloads.read_peak_mb()}
+
+
+def run(map_calls: Map, counts: dict[str, int]) -> None:
+    """Measure the start and each workload, and print the figures as JSON."""
+    workloads.check(map_calls(increment, range(1)), 1)
+    figures = {"start": {"cpu_ms": 1e3 * read_cpu_s()}}
+    first = 1
+    for workload, count in counts.items():
+        for size in (4, count):  # the first calls start the processes
+            figures[workload] = measure(map_calls, workload, range(first, first + size))
+            first += size
+    print(json.dumps(figures))
