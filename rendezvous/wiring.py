@@ -56,6 +56,7 @@ from rendezvous.robots.outages import Outages
 from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore
+from rendezvous.store.inputs import InputStore
 from swarm.errors import SwarmError
 from swarm.model import CRAWL_KIND, Role
 from swarm.process.lazy import lazy_instance
@@ -189,12 +190,21 @@ async def build_server(
     )
     rules_of = partial(_get_cached_rules, robots)
     baselines = lazy_instance("rendezvous.crawler.quality.baselines:Baselines", ledger, store)
+    inputs = InputStore(ledger, store, charter.seed)
     if settings.mode == "assign":
         waker: Waker = Assigner(
-            ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic, baselines=baselines
+            ledger,
+            fleet,
+            metrics,
+            rng=rng,
+            store=store,
+            rules_of=rules_of,
+            clock=time.monotonic,
+            baselines=baselines,
+            inputs=inputs,
         )
     else:
-        pusher = Pusher(Services(ledger, store, baselines), fleet, metrics, rules_of, time.monotonic)
+        pusher = Pusher(Services(ledger, store, baselines, inputs), fleet, metrics, rules_of, time.monotonic)
         waker = Waker(ledger, fleet, metrics, rng=rng, pusher=pusher)
     checks = SpotChecks(ledger, store, metrics, fleet)
     publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
@@ -211,8 +221,10 @@ async def build_server(
         keys=Keys(ledger, clock=time.monotonic),
         publisher=publisher,
         baselines=baselines,
+        inputs=inputs,
         polls=PollHandler(
             baselines=baselines,
+            inputs=inputs,
             ledger=ledger,
             store=store,
             fleet=fleet,

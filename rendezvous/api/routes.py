@@ -161,6 +161,14 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "POST", "/v1/jobs/{id}/inputs/{cid}/reuse", inputs.reuse_input, roles=_OWNER, max_body_bytes=MAX_CID_LIST_BYTES
     ),
+    Route(
+        "POST",
+        "/v1/jobs/{id}/small-inputs",
+        inputs.upload_small_inputs,
+        roles=_OWNER,
+        raw=True,
+        max_body_bytes=MAX_UPLOAD_BYTES,
+    ),
     Route("GET", "/v1/jobs/{id}", tasks.job, roles=_OWNER),
     Route("DELETE", "/v1/jobs/{id}", deletion.delete_job, roles=_OWNER),
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),

@@ -15,6 +15,7 @@ import hmac
 from collections.abc import Collection
 from typing import Final
 
+from cachetools import Cache
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
@@ -35,7 +36,7 @@ _NONCE: Final = bytes(12)
 #: Checking for blocks in Kubo reads them, so this bounds the time and memory of one check.
 _CHECKED_BLOCKS: Final = 32
 #: A worker usually requests a call's arguments right after their upload.
-MAX_RECENT_BLOCKS: Final = 32
+MAX_RECENT_BYTES: Final = 32 * LEAF_BYTES
 RECENT_S: Final = 10.0
 
 
@@ -46,10 +47,10 @@ class _RecentBlocks:
     """
 
     def __init__(self) -> None:
-        self._blocks: dict[Cid, bytes] = {}
+        self._blocks: Cache[Cid, bytes] = Cache(MAX_RECENT_BYTES, getsizeof=len)
 
     def add(self, stored: Cid, data: bytes) -> None:
-        if len(self._blocks) < MAX_RECENT_BLOCKS:
+        if self._blocks.currsize + len(data) <= MAX_RECENT_BYTES:
             self._blocks[stored] = data
             asyncio.get_running_loop().call_later(RECENT_S, self.take, stored)
 
@@ -71,9 +72,9 @@ class InputStore:
         self._recent = _RecentBlocks()
 
     async def add(
-        self, job: JobId, owner: str, input_cid: Cid, blocks: Collection[tuple[Cid, bytes]]
+        self, job: JobId, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
     ) -> Refusal | None:
-        """Verify and store blocks of an input.
+        """Verify and store blocks of an input. Without its CID, each block is an input of its own.
 
         Raises:
             ContentMismatch: A block does not match its CID.
@@ -127,7 +128,19 @@ class InputStore:
         """Return a decrypted block, or None if the store has lost it."""
         if (recent := self._recent.take(block.stored)) is not None:
             return recent
-        sealed = await self._store.get(block.stored)
+        return self._unseal(cid, block, await self._store.get(block.stored))
+
+    async def read_small(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, bytes | None]:
+        """Return those of a job's small inputs that can be read without waiting for another server."""
+        blocks = await self._ledger.read(lambda reader: reader.find_small_inputs(job, cids, max_bytes), brief=True)
+        found = {cid: self._recent.take(block.stored) for cid, block in blocks.items()}
+        missing = {block.stored: cid for cid, block in blocks.items() if found[cid] is None}
+        if missing and self._store.is_local:
+            sealed = await self._store.get_many(missing)
+            found |= {cid: self._unseal(cid, blocks[cid], sealed.get(stored)) for stored, cid in missing.items()}
+        return found
+
+    def _unseal(self, cid: Cid, block: StoredBlock, sealed: bytes | None) -> bytes | None:
         if sealed is None:
             return None
         try:

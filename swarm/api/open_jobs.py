@@ -16,6 +16,7 @@ from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, split_views
 from swarm.api.following import Follower, list_completions
 from swarm.api.results import Result
+from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import parse_cid, verify_block
 from swarm.content.manifest import ContentRef
 from swarm.content.transcripts import LiveOutput
@@ -129,6 +130,11 @@ class OpenJobCalls:
         from swarm.api.inputs import upload_blocks
 
         upload_blocks(self._connection, job, root, blocks)
+
+    def upload_small_inputs(self, job: JobId, inputs: Mapping[Cid, bytes]) -> None:
+        """Upload inputs of up to 1 MiB each, by their CIDs, in one request of up to 4 MiB. It needs a root of 0.4.0."""
+        body = b"".join(encode_car(inputs.items()))
+        self._connection.send("POST", f"/v1/jobs/{job}/small-inputs", body=body, headers={"Content-Type": CAR_TYPE})
 
     def take_live_output(self, job: JobId) -> LiveOutput:
         """Return what a drop-in's running calls have printed since the last call of this method."""

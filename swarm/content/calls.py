@@ -32,6 +32,10 @@ CODE_KIND: Final = KIND_PREFIX + "code"
 SENDER_LABEL_PREFIX: Final = "code-from:"
 #: A worker with this label runs sent code in a sandbox without the network, so a call there has no side effects.
 ISOLATED_LABEL: Final = "code-isolated"
+#: A worker with this label reads arguments whose large parts are separate inputs, and ``TaskBody.arguments``.
+PARTS_LABEL: Final = "argument-parts"
+#: The name of such an input among a call's files.
+PART_NAME: Final = "argument-part"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.

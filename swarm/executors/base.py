@@ -96,6 +96,7 @@ class Tools:
         losses: Counts what had to be dropped for the current page, such as cookies, for the job's report.
         store_file: Like ``store``, for a file of up to 8 GB, in constant memory. Raises ``TaskFailed``.
         open_directory: Like ``open_input``, for an input that is a directory.
+        read_input: Returns the content of an input that is one raw block, without caching it.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -112,6 +113,7 @@ class Tools:
     losses: LossLog = attrs.field(factory=LossLog, eq=False)
     store_file: Callable[[Path], Awaitable[ContentRef]] = attrs.field()
     open_directory: OpenInput = reject_input
+    read_input: Callable[[ContentRef], Awaitable[bytes]] | None = None
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

@@ -17,6 +17,7 @@ import trio
 
 from swarm.content.call_reports import Undone, encode_report
 from swarm.content.calls import Call, name_kind
+from swarm.content.cid import is_raw
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
 from swarm.content.serialization.nans import normalize_nans
@@ -88,7 +89,7 @@ class FunctionExecutor:
             # With one process, plain functions run in order, so a download must not let a later call pass.
             is_ordered = not call.is_task and self._children.size == 1
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
-            initializer = None if call.initializer is None else await _prepare(call.initializer, tools, inputs)
+            initializer = call.initializer and await _prepare(call.initializer, tools, inputs, is_repeated=True)
             async with JobCore(), self._children.borrow(needs) as child:
                 on_borrowed(child)
                 started_at = trio.current_time()
@@ -269,7 +270,7 @@ async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:
         return msgspec.json.decode(path.read_bytes(), type=Stamps)
 
 
-async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack) -> _Prepared:
+async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repeated: bool = False) -> _Prepared:
     async def download(ref: ContentRef, name: str, *, is_directory: bool = False) -> bytes:
         open_input = tools.open_directory if is_directory else tools.open_input
         return os.fsencode(await inputs.enter_async_context(open_input(ref, name)))
@@ -281,7 +282,10 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack) -> _Prepare
     body = b""
     arguments_path = None
     if isinstance(call.arguments, ContentRef):
-        arguments_path = await download(call.arguments, "arguments")
+        if is_repeated or tools.read_input is None or not is_raw(call.arguments.cid):
+            arguments_path = await download(call.arguments, "arguments")
+        else:
+            body = await tools.read_input(call.arguments)
     elif call.is_base64:
         try:
             body = base64.b64decode(call.arguments, validate=True)

@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.api.results import Result
-from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY
+from swarm.content.calls import NUMBER_KEY
+from swarm.content.cid import LEAF_BYTES
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.model import Status
@@ -28,6 +29,7 @@ from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
 from swarm.pool.swarms import Session, SharedSwarm
+from swarm.pool.uploads import Block
 from swarm.process.idle import close_idle
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
@@ -35,8 +37,9 @@ __all__: list[str] = []
 
 #: A batch fits in one request, so the root accepts or rejects it as a whole.
 MAX_BATCH_BYTES: Final = MAX_SUBMISSION_BYTES // 2
-#: A batch ends with this many calls whose arguments are uploaded, each by a thread of its own.
+#: A batch ends with this many calls whose arguments are large. Those above one block each get a thread.
 MAX_UPLOADS: Final = 8
+LARGE_BYTES: Final = LEAF_BYTES // MAX_UPLOADS
 #: While the unsent arguments take more memory than this, ``add`` waits.
 MAX_UNSENT_BYTES: Final = 64_000_000
 CHECK_INTERVAL_S: Final = 1.0
@@ -371,7 +374,7 @@ class Dispatcher:
             call = self._unsent.popleft()
             batch.append(call)
             size_bytes += call.draft.estimate_task_bytes() if call.draft else MAX_TASK_BYTES
-            uploads += _measure(call) > MAX_INLINE_BYTES
+            uploads += _measure(call) > LARGE_BYTES
             if size_bytes >= MAX_BATCH_BYTES or uploads == MAX_UPLOADS:
                 break
         return batch
@@ -396,13 +399,14 @@ class Dispatcher:
     def _build_tasks(self, session: Session, batch: Sequence[PendingCall]) -> dict[PendingCall, NewTask]:
         """Return the tasks of the calls whose arguments the root has accepted, in order."""
         builds: dict[PendingCall, Callable[[], NewTask]] = {}
+        blocks: dict[int, Block] = {}
         for call in batch:
             if call.draft is not None:
-                builds[call] = partial(session.tasks.build, call.draft, call.number)
+                builds[call] = partial(session.tasks.build, call.draft, call.number, blocks)
             else:
                 call.route = call.route.refresh()
                 builds[call] = partial(session.tasks.rebuild, call)
-            if _measure(call) > MAX_INLINE_BYTES and len(batch) > 1:
+            if _measure(call) > LEAF_BYTES and len(batch) > 1:
                 with self._changed:
                     builds[call] = self._threads.submit(builds[call], "pool_upload").result
         tasks = {}
@@ -411,6 +415,11 @@ class Dispatcher:
                 tasks[call] = build()
             except (ApiError, UnsupportedValue) as exc:
                 self._reject([call], exc)
+        errors = session.tasks.uploader.upload_batch(blocks)
+        for call in list(tasks):
+            if call.number in errors:
+                del tasks[call]
+                self._reject([call], errors[call.number])
         return tasks
 
     def _reject(self, calls: Sequence[PendingCall], error: Exception) -> None:

@@ -9,8 +9,10 @@ import time
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from cachetools import TTLCache
 
-from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, Call, SentCode
+from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, PARTS_LABEL, Call, SentCode
+from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
 from swarm.errors import UnsupportedValue
@@ -18,7 +20,9 @@ from swarm.functions.paths import sign_arguments
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId
 from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
-from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, NewTask, Requires
+from swarm.pool.routes import Route
+from swarm.pool.uploads import ArgumentUploader, Block
+from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, MAX_REQUIRED_LABELS, NewTask, Requires
 from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:
@@ -27,7 +31,7 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 DEFAULT_ATTEMPTS: Final = 3
-#: The time after which the pool asks again whether a function has workers from before 0.3.0.
+#: The time after which the pool asks again whether a function has workers of earlier releases.
 SUPPORT_LIFETIME_S: Final = 10.0
 
 
@@ -41,10 +45,20 @@ class TaskBuilder:
         self._lock: Final = threading.RLock()
         self._support: Final[dict[str, tuple[float, KindSupport | None]]] = {}
         self._initializers: Final[dict[SentCode | None, Call]] = {}
+        self._reads_parts: Final[TTLCache[tuple[str, ...], bool]] = TTLCache(math.inf, SUPPORT_LIFETIME_S)
+        self.uploader: Final = ArgumentUploader(client, job)
 
-    def build(self, draft: Draft, number: int) -> NewTask:
+    def build(self, draft: Draft, number: int, batch: dict[int, Block] | None = None) -> NewTask:
+        """Return a call's task. Arguments that are added to ``batch`` must be uploaded before it is submitted."""
         definition = draft.definition
         arguments = self._choose_arguments(draft)
+        labels = (*self._options.labels, *draft.route.labels)
+        max_inline_bytes = MAX_INLINE_BYTES
+        if (rest := self._extract_parts(arguments, draft.route, labels)) is not None:
+            arguments = rest
+            max_inline_bytes = 0  # the rest is stored encrypted too
+            if draft.route.local is None:
+                labels += (PARTS_LABEL,)
         versions = _list_versions(draft)
         # A worker from before 0.3.0 would ignore these, and give a wrong result.
         new_options = (definition.keeps_tuples, definition.resources, draft.initializer, draft.max_calls_per_child)
@@ -52,9 +66,9 @@ class TaskBuilder:
             versions[BINARY_VALUES] = BINARY_VALUES_VERSION
         return NewTask(
             kind=draft.route.kind,
-            spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, MAX_INLINE_BYTES)),
+            spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, max_inline_bytes, batch)),
             meta={NUMBER_KEY: number},
-            requires=Requires(labels=(*self._options.labels, *draft.route.labels), versions=versions),
+            requires=Requires(labels=labels, versions=versions),
             reward_wei=str(self._options.reward_wei),
             max_attempts=draft.route.get_attempts(definition) or DEFAULT_ATTEMPTS,
             max_run_s=definition.timeout_s,
@@ -63,17 +77,27 @@ class TaskBuilder:
     def rebuild(self, call: PendingCall) -> NewTask:
         """Return a copy of a call's last task with the code of its route. Only the root has kept its arguments."""
         task = self._client.task(call.replaced[-1])
+        labels = (*self._options.labels, *call.route.labels)
+        if PARTS_LABEL in task.requires.labels:
+            labels += (PARTS_LABEL,)
         return NewTask(
             kind=task.kind,
             spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
             meta=task.meta,
-            requires=msgspec.structs.replace(task.requires, labels=(*self._options.labels, *call.route.labels)),
+            requires=msgspec.structs.replace(task.requires, labels=labels),
             reward_wei=str(self._options.reward_wei),
             max_attempts=task.max_attempts,
             max_run_s=call.definition.timeout_s,
         )
 
-    def _build_spec(self, draft: Draft, arguments: Encoded, number: int, max_inline_bytes: int) -> Call:
+    def _build_spec(
+        self,
+        draft: Draft,
+        arguments: Encoded,
+        number: int,
+        max_inline_bytes: int,
+        batch: dict[int, Block] | None = None,
+    ) -> Call:
         data = arguments.data
         route = draft.route
         signature = sign_arguments(route.name, data) if arguments.paths and route.is_offered else None
@@ -82,7 +106,7 @@ class TaskBuilder:
             data = base64.b64encode(data)
         return Call(
             function=route.name,
-            arguments=data.decode() if is_inline else self._client.upload_input(self._job, data),
+            arguments=data.decode() if is_inline else self._upload(data, number, batch),
             number=number,
             files=arguments.inputs,
             is_deterministic=draft.definition.is_deterministic,
@@ -105,6 +129,32 @@ class TaskBuilder:
             stamps=None if isinstance(route.stamps, ContentRef) else route.stamps,
             stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,
         )
+
+    def _upload(self, data: bytes, number: int, batch: dict[int, Block] | None) -> ContentRef:
+        if batch is None or len(data) > LEAF_BYTES:
+            return self._client.upload_input(self._job, data)
+        cid = raw_cid(data)
+        batch[number] = cid, data
+        return ContentRef(cid, len(data))
+
+    def _extract_parts(self, arguments: Encoded, route: Route, labels: tuple[str, ...]) -> Encoded | None:
+        if arguments.parts and (route.local is not None or self._all_read_parts(route.kind, labels)):
+            return arguments.extract_parts(self.uploader.upload_part)
+        return None
+
+    def _all_read_parts(self, kind: str, labels: tuple[str, ...]) -> bool:
+        """Return whether a call has workers, and would lose none by requiring ``PARTS_LABEL``."""
+
+        def count(*added: str) -> int:
+            support = self._client.kind_support(kind, labels=labels + added, trusted=self._options.trusted_only)
+            return 0 if support is None else support.workers
+
+        with self._lock:
+            answer = self._reads_parts.get((kind, *labels))
+            if answer is None:
+                answer = len(labels) < MAX_REQUIRED_LABELS and 0 < count() <= count(PARTS_LABEL)
+                self._reads_parts[kind, *labels] = answer
+            return answer
 
     def _get_initializer(self, draft: Draft) -> Call:
         code = draft.route.code

@@ -208,6 +208,8 @@ class TaskBody(Response, frozen=True):
     is_isolated: bool = False
     #: The call may be spot-checked, and the root ignores the bits of NaNs. A root before 0.4.0 compares them.
     ignores_nan_bits: bool = False
+    #: The content of a call's uploaded arguments, if it is small. Otherwise, the worker downloads it.
+    arguments: bytes | None = None
     #: The requester of a call without code, which the worker shows to its owner.
     requester: str | None = None
     #: The job's share of this worker's cores. Its further calls must wait, even while other cores are idle.

@@ -7,7 +7,7 @@ import socket
 import msgspec
 
 import swarm
-from swarm.content.calls import SENDER_LABEL_PREFIX
+from swarm.content.calls import KIND_PREFIX, PARTS_LABEL, SENDER_LABEL_PREFIX
 from swarm.content.manifest import RENDER_LABEL
 from swarm.executors.families import get_family
 from swarm.executors.registry import Executors
@@ -38,6 +38,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             *(() if settings.allow_private or settings.allow_unresolved else (PUBLIC_ONLY_LABEL,)),
             *(_list_crawler_labels() if settings.crawl else ()),
             *(label for kind in executors for label in get_family(executors.get(kind)).labels),
+            *((PARTS_LABEL,) if any(kind.startswith(KIND_PREFIX) for kind in kinds) else ()),
         )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,

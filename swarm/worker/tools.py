@@ -166,6 +166,7 @@ def tools_for(
             open_writer=partial(storage.open_writer, grant.fence, check_size),
             open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
             open_directory=reject_input if inputs is None else partial(inputs.open, grant.task, is_directory=True),
+            read_input=None if inputs is None else partial(inputs.read, grant.task),
             store_file=partial(store_file, storage, grant.fence),
         )
         if not can_fetch(grant.task.kind):

@@ -32,6 +32,10 @@ def add_up(*amounts):
     return Total(sum(amounts))
 
 
+def take(data, index):
+    return data.pop(index)
+
+
 def fail_twice():
     raise ExceptionGroup("both", [KeyError("a"), ValueError("b")])
 

@@ -21,6 +21,7 @@ import pytest
 
 import swarm
 from swarm.client import Client
+from swarm.content.call_text import format_call
 from swarm.crawler.outputs.car.writer import write_archive
 from swarm.errors import ApiError
 from swarm.protocol.identity import ETH_FILE
@@ -101,7 +102,8 @@ def test_large_values_travel_by_cid(pool, client):
     assert result(pool.submit(tasks.echo, data)) == [[data], {}]
 
     (task,) = client.tasks(job=pool.job)
-    assert len(data) < task.spec["arguments"]["size_bytes"] < len(data) + 100
+    assert [file["size_bytes"] for file in task.spec["files"]] == [len(data)]
+    assert "MB of arguments" in format_call(task.spec)
     assert client.result(task).records == ({"result": [[{"$bytes": base64.b64encode(data).decode()}], {}]},)
 
 

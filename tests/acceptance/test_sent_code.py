@@ -131,6 +131,17 @@ def pool(lab):
     pool.shutdown(cancel_futures=True)
 
 
+def test_repeated_argument_is_sent_again_once_it_has_changed(lab, pool, functions):
+    for size_bytes in (20_000, 200_000, 1_200_000):
+        data = bytearray(range(100)) * (size_bytes // 100)
+        futures = [pool.submit(functions.take, data, index) for index in range(4)]
+        data[3] = 255
+        futures.append(pool.submit(functions.take, data, 3))
+        assert list(map(result, futures)) == [0, 1, 2, 3, 255]
+    client = lab.connect()
+    assert len({client.task(future.id).spec["files"][0]["cid"] for future in futures}) == 2
+
+
 def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
     for version in ("1.0", "2.0"):
         lab.index.add("tinymath", version, "import tinybase", requires=["tinybase"])

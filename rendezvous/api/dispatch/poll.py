@@ -42,6 +42,7 @@ from rendezvous.ledger.models.ops import (
 from rendezvous.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
 from rendezvous.policy.versions import check_release
 from rendezvous.store import RootStore
+from rendezvous.store.inputs import InputStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
@@ -96,6 +97,7 @@ class PollHandler:
     _grants_from: float = 0.0
     _baselines: Baselines | None = None
     _marks: Marks | None = None
+    _inputs: InputStore | None = None
     _states: dict[WorkerRef, _PollState] = attrs.field(factory=dict, init=False)
 
     async def handle(
@@ -220,7 +222,7 @@ class PollHandler:
             return await self._apply(worker, poll, received)
 
     async def _apply(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
-        services = Services(self._ledger, self._store, self._baselines)
+        services = Services(self._ledger, self._store, self._baselines, self._inputs)
         checked = await self._check_results(worker, poll, received)
         checked = await add_follow_ups(checked, worker.ref, services, received)
         verified = tuple(item for item in checked if isinstance(item, DoneItem))

@@ -30,6 +30,7 @@ from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
 from rendezvous.policy.claim_limits import is_connected
 from rendezvous.policy.families import choose_rules
 from rendezvous.store import RootStore
+from rendezvous.store.inputs import InputStore
 from swarm.errors import SwarmError
 from swarm.model import Refusal, Status, TaskId
 from swarm.wire import DEFAULT_TIER, encode
@@ -224,8 +225,9 @@ class Assigner(Waker):
         rules_of: Callable[[str], str | None],
         clock: Callable[[], float],
         baselines: Baselines | None = None,
+        inputs: InputStore | None = None,
     ) -> None:
-        self._assigner: Final = Pusher(Services(ledger, store, baselines), fleet, metrics, rules_of, clock)
+        self._assigner: Final = Pusher(Services(ledger, store, baselines, inputs), fleet, metrics, rules_of, clock)
         super().__init__(ledger, fleet, metrics, rng=rng, pusher=self._assigner)
 
     def _takes_pushes(self, worker: Worker) -> bool:

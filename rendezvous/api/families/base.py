@@ -11,6 +11,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
 from rendezvous.store import RootStore
+from rendezvous.store.inputs import InputStore
 from rendezvous.store.received import Received
 from swarm.model import JobId, Refusal, TaskId
 from swarm.wire import NewTask, Submission
@@ -32,11 +33,13 @@ class Services:
 
     Args:
         baselines: Extracts the rows of an older release again, for incremental crawls.
+        inputs: Has the arguments to send with grants. Without it, workers download them.
     """
 
     ledger: Ledger
     store: RootStore
     baselines: Baselines | None = None
+    inputs: InputStore | None = None
 
 
 class StoredForm(NamedTuple):

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from contextlib import suppress
 from typing import Final
 
-import msgspec
 import orjson
+from msgspec.structs import replace
 
-from rendezvous.api.families.base import Review
+from rendezvous.api.families.base import Review, Services
 from rendezvous.api.families.plugin import PluginFamily
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import DoneItem, Submit
+from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.eligibility import WorkerFacts, check_sender
@@ -22,14 +24,19 @@ from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, compute_digest
 from swarm.content.calls import name_function
-from swarm.model import Refusal, RefusalCode, TaskId
-from swarm.wire import Submission
+from swarm.errors import SwarmError
+from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
+from swarm.wire import MAX_TASK_BYTES, Submission
 
 __all__: list[str] = []
 
 #: The kind and owner of calls, which decide the workers that can run them.
 _Group = tuple[str, str | None]
 
+#: In base64, they take as much as the largest task.
+MAX_ATTACHED_BYTES: Final = MAX_TASK_BYTES * 3 // 4
+#: At 500 kbit/s, these take 6 s, which a session's timeouts allow.
+MAX_ATTACHED_BYTES_PER_POLL: Final = 256 * 1024
 _MAX_CONCURRENT_DIGESTS: Final = 2
 AWAITS_WORKERS: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
@@ -57,6 +64,28 @@ class CallFamily(PluginFamily):
                     "deterministic: use @swarm.task(deterministic=True), or a job without spot checks",
                 )
         return op
+
+    async def prepare_grants(
+        self, granted: Sequence[Granted], _versions: Mapping[TaskId, str | None], services: Services, /
+    ) -> Sequence[Granted]:
+        """Attach small uploaded arguments, which saves the worker a request for each."""
+        if services.inputs is None:
+            return granted
+        wanted: dict[JobId, dict[int, Cid]] = defaultdict(dict)
+        for index, grant in enumerate(granted):
+            match grant.task.spec.get("arguments"):
+                case {"cid": str(cid), "size_bytes": int(size_bytes)} if size_bytes <= MAX_ATTACHED_BYTES:
+                    wanted[grant.task.job][index] = cid
+        prepared = list(granted)
+        free_bytes = MAX_ATTACHED_BYTES_PER_POLL
+        with suppress(SwarmError, OSError):  # the worker's own request reports an outage
+            for job, cids in wanted.items():
+                found = await services.inputs.read_small(job, cids.values(), MAX_ATTACHED_BYTES)
+                for index, cid in cids.items():
+                    if (data := found.get(cid)) and len(data) <= free_bytes:
+                        free_bytes -= len(data)
+                        prepared[index] = replace(granted[index], task=replace(granted[index].task, arguments=data))
+        return prepared
 
 
 class CallSampler:
@@ -105,7 +134,7 @@ class CallSampler:
             return item
         async with self._digest_slots:
             digest = await compute_digest(self._store, item)
-        return UNREADABLE if digest is None else msgspec.structs.replace(item, call_digest=digest)
+        return UNREADABLE if digest is None else replace(item, call_digest=digest)
 
 
 def _read_facts(saved_hello: str | None) -> WorkerFacts:

@@ -6,9 +6,10 @@ from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import job_not_found
 from swarm.content.car import read_car
-from swarm.content.cid import LEAF_BYTES, parse_cid
-from swarm.model import Refusal
+from swarm.content.cid import LEAF_BYTES, is_raw, parse_cid
+from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
+from swarm.wire import MAX_CONTENTS_PER_CALL
 
 __all__: list[str] = []
 
@@ -24,6 +25,20 @@ async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
     if isinstance(owner, Refusal):
         return owner
     return await server.inputs.add(call.path("id"), owner, call.path("cid"), read_car(call.raw)) or Empty()
+
+
+async def upload_small_inputs(server: ApiServer, call: Call) -> Empty | Refusal:
+    """Upload several inputs of up to 1 MiB to a job.
+
+    The body is a CAR file with up to 1,000 raw blocks, each of which is one input. Either all are accepted, or none.
+    """
+    owner = await _find_owner(server, call)
+    if isinstance(owner, Refusal):
+        return owner
+    blocks = read_car(call.raw)
+    if len(blocks) > MAX_CONTENTS_PER_CALL or not all(is_raw(cid) for cid, _ in blocks):
+        return Refusal(RefusalCode.BAD_REQUEST, f"expected at most {MAX_CONTENTS_PER_CALL} blocks, all of them raw")
+    return await server.inputs.add(call.path("id"), owner, None, blocks) or Empty()
 
 
 async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBlocks | Refusal:
@@ -45,7 +60,8 @@ async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBl
 
 
 async def _find_owner(server: ApiServer, call: Call) -> str | Refusal:
-    parse_cid(call.path("cid"))  # raises if it is invalid
+    if "cid" in call.request.match_info:
+        parse_cid(call.path("cid"))  # raises if it is invalid
     owner = await server.ledger.read(lambda reader: reader.find_job_owner(call.path("id")), brief=True)
     if owner is None or call.identity.owner_filter not in (None, owner):
         return job_not_found(call.path("id"))

@@ -110,6 +110,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
     "upload_output": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
+    "upload_small_inputs": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "upload_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
 }
 

@@ -28,6 +28,9 @@ __all__: list[str] = []
 _RECORDED: Final = Sql("""
     SELECT cid FROM input_blocks WHERE job = :job AND input = :input AND cid IN (SELECT value FROM json_each(:cids))
 """)
+_RECORDED_INPUTS: Final = Sql("""
+    SELECT cid FROM input_blocks WHERE job = :job AND input IN (SELECT value FROM json_each(:cids)) AND cid = input
+""")
 _ADD: Final = Sql("""
     INSERT INTO input_blocks (job, input, cid, stored, added_at, size_bytes)
     VALUES (:job, :input, :cid, :stored, :now, :size_bytes)
@@ -46,7 +49,8 @@ class AddInputBlocks(Operation[Refusal | None], frozen=True, kw_only=True):
     """An operation that adds blocks to an input of a job."""
 
     job: JobId
-    input: Cid
+    #: None if each block is an input of its own.
+    input: Cid | None
     blocks: dict[Cid, InputBlock]
     #: The blocks that these link to.
     children: frozenset[Cid] = frozenset()
@@ -92,12 +96,17 @@ def add_input_blocks(tx: Transaction, op: AddInputBlocks) -> Refusal | None:
         if new and (refusal := limit.check(added_bytes)):
             return refusal
         add_usage(tx, job.owner, added_bytes)
-    key = {"job": job.n, "input": op.input, "now": tx.now}
-    tx.db.write(_ADD, [{**key, "cid": cid, **msgspec.structs.asdict(block)} for cid, block in op.blocks.items()])
+    rows = [
+        {"job": job.n, "input": op.input or cid, "cid": cid, "now": tx.now, **msgspec.structs.asdict(block)}
+        for cid, block in op.blocks.items()
+    ]
+    tx.db.write(_ADD, rows)
     return None
 
 
-def _find_recorded(tx: Transaction, job: int, input_cid: Cid, cids: Collection[Cid]) -> set[Cid]:
+def _find_recorded(tx: Transaction, job: int, input_cid: Cid | None, cids: Collection[Cid]) -> set[Cid]:
+    if input_cid is None:
+        return {cid for (cid,) in tx.db.rows(_RECORDED_INPUTS, job=job, cids=list(cids))}
     return {cid for (cid,) in tx.db.rows(_RECORDED, job=job, input=input_cid, cids=list(cids))}
 
 
@@ -116,6 +125,16 @@ class InputReader(Reader):
         """
         rows = self._database.rows(sql, owner=owner, cids=list(cids))
         return {row.cid: InputBlock(row.stored, row.size_bytes) for row in rows}
+
+    def find_small_inputs(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, StoredBlock]:
+        """Return the root blocks of those of these inputs that a job has, unless they are larger than ``max_bytes``."""
+        sql = """
+            SELECT cid, owner, stored FROM jobs JOIN input_blocks ON input_blocks.job = jobs.n
+            WHERE jobs.id = :job AND input IN (SELECT value FROM json_each(:cids)) AND cid = input
+                AND size_bytes <= :max_bytes
+        """
+        rows = self._database.rows(sql, job=job, cids=list(cids), max_bytes=max_bytes)
+        return {row.cid: StoredBlock(row.owner, row.stored) for row in rows}
 
     def find_input_block(
         self, worker: WorkerRef, task: TaskId, input_cid: Cid, cid: Cid, *, now: float

@@ -24,10 +24,11 @@ from swarm.content.call_values import (
     name_type,
     suggest_lossless_conversion,
 )
+from swarm.content.calls import MAX_INLINE_BYTES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
 from swarm.content.serialization.files import File
-from swarm.content.serialization.layout import NO_BUFFER, ROW_PADDING, ROWS_TAG, RecordWriter
+from swarm.content.serialization.layout import ARGUMENTS_TAG, NO_BUFFER, ROW_PADDING, ROWS_TAG, Position, RecordWriter
 
 __all__: list[str] = []
 
@@ -60,10 +61,14 @@ class Encoder:
         self._is_result = is_result
         self._sorts_sets = sorts_sets
         self._writer = RecordWriter()
+        self._argument_ends: list[Position] = []
 
     def encode(self, tag: str, values: Sequence[object], locate: _Locate) -> bytes:
         self._write_node(tag, values, MAX_DEPTH + 1, keep_before=None if self._keeps_tuples else 0, locate=locate)
         return self._writer.finish()
+
+    def list_parts(self) -> tuple[tuple[int, int], ...]:
+        return self._writer.list_parts(self._argument_ends)
 
     def _write(self, value: Any, depth: int, keeps_tuples: bool) -> None:
         kind = type(value)
@@ -100,8 +105,9 @@ class Encoder:
             return
         scalars = list(items)
         slots = []
+        is_call = tag == ARGUMENTS_TAG
         for index, item in enumerate(items):
-            if type(item) in SCALAR_TYPES and _fits_messagepack(item):
+            if type(item) in SCALAR_TYPES and not (is_call and _is_long_text(item)) and _fits_messagepack(item):
                 continue
             try:
                 self._write(item, depth - 1, keep_before is None or index < keep_before)
@@ -111,6 +117,8 @@ class Encoder:
                 raise
             scalars[index] = None
             slots.append(index)
+            if is_call:
+                self._argument_ends.append(self._writer.position)
         self._check_room(scalars, has_text=str in kinds)
         self._writer.add(tag, scalars, slots, buffer)
 
@@ -220,6 +228,11 @@ class Encoder:
             self._write_node(conversion.tag, parts[:-1], depth, buffer=parts[-1])
         else:
             self._write_node(conversion.tag, parts, depth)
+
+
+def _is_long_text(scalar: object) -> bool:
+    """Return whether an argument needs a node of its own, so that calls can share it."""
+    return type(scalar) is str and len(scalar) > MAX_INLINE_BYTES
 
 
 def _fits_messagepack(scalar: Any) -> bool:

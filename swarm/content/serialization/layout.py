@@ -11,11 +11,13 @@ import math
 import struct
 import sys
 from collections.abc import Callable, Container, Iterator, Sequence
+from itertools import pairwise
 from typing import Any, Final
 
 import msgspec
 
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, TooLarge
+from swarm.content.calls import MAX_INLINE_BYTES
 
 __all__: list[str] = []
 
@@ -44,7 +46,11 @@ _MAX_DIMENSIONS: Final = 64
 #: These limit the memory that ``find_buffers`` takes for a record of any size.
 _MAX_SEARCHED_NODES: Final = 1_000_000
 _MAX_DESCRIPTION_BYTES: Final = 1_000_000
+#: Each part can become an input of the call.
+_MAX_PARTS: Final = 32
 
+#: The offsets in a record's nodes and in its buffers.
+Position = tuple[int, int]
 _Scalar = bool | int | float | str | None
 _Build = Callable[[str, list[Any], memoryview], Any]
 
@@ -80,6 +86,13 @@ class RecordWriter:
         self._nodes = bytearray()
         self._node_count = 0
         self._buffers: list[memoryview] = []
+        self._buffer_bytes = 0
+        #: The positions before and after each large node.
+        self._large_nodes: list[Position] = []
+
+    @property
+    def position(self) -> Position:
+        return len(self._nodes), self._buffer_bytes
 
     def add(self, tag: str, items: Sequence[object], slots: Sequence[int] = (), buffer: memoryview = NO_BUFFER) -> None:
         """Append a node.
@@ -90,18 +103,31 @@ class RecordWriter:
             UnicodeEncodeError: A string has a lone surrogate. The record is unchanged.
         """
         node = _encode((tag, items, slots, buffer.nbytes))
-        self.free_bytes -= len(node) + buffer.nbytes
+        size_bytes = len(node) + buffer.nbytes
+        self.free_bytes -= size_bytes
         if self.free_bytes < 0:
             raise TooLarge
+        if size_bytes > MAX_INLINE_BYTES:
+            self._large_nodes += self.position, (len(self._nodes) + len(node), self._buffer_bytes + buffer.nbytes)
         self._nodes += node
         self._node_count += 1
         if buffer.nbytes:
             self._buffers.append(buffer)
+            self._buffer_bytes += buffer.nbytes
+
+    def list_parts(self, ends: Sequence[Position]) -> tuple[tuple[int, int], ...]:
+        """Return the large ranges of the record that may recur in others, given the end of each argument."""
+        cuts = [(0, 0), *ends]
+        if len(self._large_nodes) <= _MAX_PARTS:  # such a node may recur within an argument that varies
+            cuts = sorted(cuts + self._large_nodes)
+        start = _PREFIX.size + _ARRAY_HEADER.size
+        in_head = pairwise(start + offset for offset, _ in cuts)
+        in_buffers = pairwise(start + len(self._nodes) + offset for _, offset in cuts)
+        return tuple((low, high) for low, high in (*in_head, *in_buffers) if high - low > MAX_INLINE_BYTES)[:_MAX_PARTS]
 
     def finish(self) -> bytes:
         header = _ARRAY_HEADER.pack(_ARRAY_32, self._node_count)
-        buffer_bytes = sum(buffer.nbytes for buffer in self._buffers)
-        prefix = _PREFIX.pack(MARKER, _VERSION, len(header) + len(self._nodes), buffer_bytes)
+        prefix = _PREFIX.pack(MARKER, _VERSION, len(header) + len(self._nodes), self._buffer_bytes)
         return b"".join([prefix, header, self._nodes, *self._buffers])
 
 

@@ -12,8 +12,11 @@ import trio
 from cachetools import TTLCache
 
 from swarm.content.calls import Call
-from swarm.content.cid import LEAF_BYTES
+from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef
+from swarm.errors import PeerError
+from swarm.executors.base import INPUT_UNAVAILABLE, TaskFailed
+from swarm.functions.presence import get_activity
 from swarm.model import Cid, JobId
 from swarm.protocol.inputs import PERMIT_TTL_S
 from swarm.storage.blocks import BlockStore
@@ -90,6 +93,20 @@ class Inputs:
         async with self._cache.open(source, name, self._download, is_directory=is_directory) as path:
             await self._approve(task.job, source)
             yield path
+
+    async def read(self, task: TaskBody, ref: ContentRef) -> bytes:
+        """Return an input that is one raw block. It may have come with the grant."""
+        block = task.arguments
+        if block is None or raw_cid(block) != ref.cid:
+            try:
+                block = await RootSource(self._api, task.id, ref, self._requests).fetch_block(ref.cid)
+            except PeerError as exc:
+                raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} is invalid: {exc}", retryable=False) from exc
+        self._on_received(len(block))
+        get_activity().presence.downloaded_bytes += len(block)
+        if self._traffic is not None:
+            await self._traffic.receive(len(block), prepaid_bytes=0.0)
+        return block
 
     async def _approve(self, job: JobId, source: RootSource) -> None:
         if (job, source.ref.cid) not in self._approved:

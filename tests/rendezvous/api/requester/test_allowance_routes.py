@@ -162,7 +162,7 @@ OTHER_ROUTES = """
     /v1/jobs/{id}/close /v1/jobs/{id}/cancel /v1/jobs/{id}/pause /v1/jobs/{id}/resume /v1/jobs/{id}/fields
     /v1/jobs/{id}/inputs/{cid} /v1/jobs/{id}/inputs/{cid}/reuse
     /v1/tasks/{id}/cancel /v1/tasks/{id}/claim /v1/tasks/{id}/fail /v1/tasks/{id}/release
-    /v1/tasks/{id}/session /v1/tasks/{id}/cookies
+    /v1/tasks/{id}/session /v1/tasks/{id}/cookies /v1/jobs/{id}/small-inputs
     /v1/admin/pause /v1/admin/resume /v1/admin/quarantine /v1/admin/unquarantine /v1/admin/approve-version
     /v1/admin/revoke /v1/admin/admit /v1/admin/apart
 """

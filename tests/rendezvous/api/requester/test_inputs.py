@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -15,10 +16,11 @@ import msgspec
 import pytest
 import trio
 
+from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
 from swarm.client import Client
 from swarm.content.call_values import InputFile
-from swarm.content.calls import Call
+from swarm.content.calls import PARTS_LABEL, Call
 from swarm.content.car import encode_car
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -26,9 +28,9 @@ from swarm.errors import ApiError, ConfigurationError, UnsupportedValue
 from swarm.executors.base import Execution, Tools
 from swarm.protocol.inputs import MAX_INPUT_BYTES, Permit, is_valid_permit
 from swarm.protocol.signing import peer_id_from_seed
-from swarm.wire import NewTask, TaskBody
+from swarm.wire import Hello, NewTask, TaskBody
 from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, running_api
 from tests.rendezvous.test_tasks_without_urls import run_with_worker
 
 DATA = random.Random(1).randbytes(4 * LEAF_BYTES + 5)
@@ -98,6 +100,45 @@ async def test_only_the_holder_of_a_task_that_needs_an_input_reads_it(tmp_path: 
         assert (await alice.get(f"/v1/tasks/{task}/inputs/{other.cid}/blocks/{other.cid}")).code == "not_found"
         await alice.poll(done=[alice.done(grant)])
         assert (await alice.get(f"{path}/blocks/{LEAF}")).code == "invalid_assignee"
+
+
+async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path: Path, database: str) -> None:
+    values = [DATA[:20_000], DATA[:30_000], DATA[:100_000]]
+    blocks = {raw_cid(value): value for value in values}
+    body = b"".join(encode_car(blocks.items()))
+    numbers = itertools.count()
+
+    async def list_attached(caller: Caller, job: str, *labels: str) -> list[bytes]:
+        for cid, value in blocks.items():
+            call = Call(function="m.f", number=next(numbers), arguments=ContentRef(cid, len(value)))
+            await submit(caller, job, NewTask(kind="fn.m.f", spec=msgspec.to_builtins(call)))
+        worker = await api.worker(f"worker-{next(numbers)}")
+        hello = msgspec.structs.replace(msgspec.convert(HELLO, Hello), kinds={"fn.m.f": "1"}, labels=labels)
+        tasks = [
+            msgspec.convert(grant["task"], TaskBody) for grant in (await worker.poll(want=3, hello=hello))["grants"]
+        ]
+        for task, cid in zip(tasks, blocks, strict=True):
+            reply = await worker.get(f"/v1/tasks/{task.id}/inputs/{cid}/blocks/{cid}")
+            assert (reply.body == blocks[cid]) is (caller is carol)
+        return [task.arguments for task in tasks if task.arguments]
+
+    async with running_api(tmp_path, ledger=database) as api:
+        carol, dave = await api.requester("carol"), await api.requester("dave")
+        await api.server.ledger.call(SetStorageLimit(owner="carol", limit_bytes=160_000))
+        job = await open_job(carol)
+        path = f"/v1/jobs/{job}/small-inputs"
+        assert (await dave.post(path, body)).code == "not_found"
+        for _ in range(2):  # a repeated request counts once
+            assert (await carol.post(path, body)).status == 200
+        more = b"".join(encode_car(build(DATA[:15_000]).blocks.items()))
+        assert (await carol.post(path, more)).code == "storage_limit_exceeded"
+        assert (await carol.post(path, b"".join(encode_car([(REF.cid, DAG.blocks[REF.cid])])))).code == "bad_request"
+        assert await api.server.store.get_many(blocks) == {}
+
+        for _ in range(2):  # from memory, and then from the store
+            assert await list_attached(carol, job, PARTS_LABEL) == values[:2]
+        assert await list_attached(carol, job) == []
+        assert await list_attached(dave, await open_job(dave), PARTS_LABEL) == []
 
 
 async def test_knowing_the_cids_of_an_input_does_not_reveal_it(tmp_path: Path) -> None:
