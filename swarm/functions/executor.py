@@ -89,7 +89,9 @@ class FunctionExecutor:
             # With one process, plain functions run in order, so a download must not let a later call pass.
             is_ordered = not call.is_task and self._children.size == 1
             prepared = None if is_ordered else await _prepare(call, tools, inputs)
-            initializer = call.initializer and await _prepare(call.initializer, tools, inputs, is_repeated=True)
+            initializer = None
+            if call.initializer is not None:
+                initializer = await _prepare(call.initializer, tools, inputs, is_repeated=True)
             async with JobCore(), self._children.borrow(needs) as child:
                 on_borrowed(child)
                 started_at = trio.current_time()
