@@ -127,6 +127,8 @@ class Watcher:
         if not codes <= _MISSING:
             call.route.check_refusals(codes, why["message"])
             causes = {(refusal.get("details") or {}).get("stall") for refusal in refusals}
+            if RefusalCode.PAUSED in codes:  # the root pauses a job that fills its store
+                causes.add(RefusalCode.STORE_FULL)
             if any(stall.code in causes or stall.code == why.get("outage") for stall in stalls):
                 return None
             return f"Calls of {call.route.name}() are waiting: {why['message']}."

@@ -420,6 +420,13 @@ def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, st
     assert caplog.text.count(reason) == 1
 
 
+def test_pause_for_lack_of_space_is_reported_once(client, caplog):
+    client.stalls = (Stall(code="store_full", message="the store is full", hint="delete jobs"),)
+    client.explanation = {"status": "pending", "message": "paused", "workers": [{"refusal": {"code": "paused"}}]}
+    watcher.Watcher(client, "job", []).check([pending_call()])
+    assert caplog.messages == ["the store is full; delete jobs"]
+
+
 def test_pool_refuses_calls_after_shutdown(pool):
     pool.shutdown()
     with pytest.raises(RuntimeError, match="after shutdown"):
