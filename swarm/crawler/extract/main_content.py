@@ -9,7 +9,7 @@ content is all of ``main``, or else as much of the page as is not links.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trafilatura
@@ -58,7 +58,7 @@ def select_content(page: str) -> LexborNode | None:
     body = tree.body
     if body is None:
         return None
-    is_article = _is_article(tree, page)
+    is_article = _is_article(tree, page) and not _continues_after_main(body)
     evidence = _read_evidence(page, body, is_article=is_article)
     for element in reversed(body.css(f":is({NOT_TEXT}, {NAVIGATION})")):
         if not element.css_first(MAIN):  # an unclosed nav swallows the rest of the page
@@ -95,6 +95,19 @@ def _is_article(tree: LexborHTMLParser, page: str) -> bool:
     if tree.css_first(_ARTICLE_META) and ('Article"' in page or tree.css_first(_ARTICLE_SIGNS)):
         return True
     return _ARTICLE_TYPE.search(page) is not None
+
+
+def _continues_after_main(body: LexborNode) -> bool:
+    """Return whether the sections after ``main`` outweigh it. The rules for articles would keep only one of the two."""
+    if not (mains := body.css(MAIN)):
+        return False
+    blocks = (block for parent in iter_lineage(mains[-1]) for block in iter_siblings(parent, "next"))
+    paragraphs = (paragraph for block in blocks for paragraph in block.css("section p:not(footer *, aside *)"))
+    return _count_characters(paragraphs) > _count_characters(mains)
+
+
+def _count_characters(elements: Iterable[LexborNode]) -> int:
+    return sum(len(element.text(strip=True)) for element in elements)
 
 
 def _read_evidence(page: str, body: LexborNode, *, is_article: bool) -> Evidence:

@@ -84,14 +84,16 @@ def test_page_of_closed_questions_is_whole(head: str) -> None:
     assert read_added_words(f"<html>{head}<main><h1>FAQ</h1>{items}</main>") == "FAQ Why 0 Why 1"
 
 
-@pytest.mark.parametrize("head", ["", UNDATED])
-def test_sections_after_a_short_main_are_kept(head: str) -> None:
+@on_any_page
+@pytest.mark.parametrize("layout", ["{}{}", "{}<div>{}</div>", "<div>{}</div>{}"])
+def test_sections_after_a_short_main_are_kept(head: str, layout: str) -> None:
     lead = "We have blended tea in the same small workshop for forty years. " * 6
     texts = [
         f"In year {number}, we planted another field and sold its leaves at the market. " * 4 for number in range(6)
     ]
     sections = "".join(f"<section><h2>Part {n}</h2><p>{text}</p></section>" for n, text in enumerate(texts))
-    markdown = convert(f"<html>{head}<body><main><h1>Our story</h1><p>{lead}</p></main>{sections}")
+    main = f"<main><h1>Our story</h1><p>{lead}</p></main>"
+    markdown = convert(f"<html>{head}<body>{layout.format(main, sections)}")
     assert [text for text in (lead, *texts) if text.strip() not in markdown] == []
 
 
