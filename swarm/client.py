@@ -351,7 +351,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         return self._connection.call("GET", "/v1/status", dict[str, Any])
 
     def workers(self) -> Iterator[dict[str, Any]]:
-        """Iterate over the swarm's workers. Requires an operator key."""
+        """Iterate over the swarm's workers. Only operators see their payment and network details."""
         return self._connection.paginate("/v1/workers", dict[str, Any])
 
     def receipt(self, task: TaskId) -> SignedReceipt:

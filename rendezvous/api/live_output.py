@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 import attrs
-from cachetools import TTLCache
+from cachetools import LRUCache, TTLCache
 
 from swarm.content.transcripts import LiveOutput, Piece
 from swarm.model import JobId, TaskId
@@ -14,6 +14,7 @@ from swarm.model import JobId, TaskId
 __all__: list[str] = []
 
 MAX_JOBS: Final = 128
+MAX_TAILS: Final = 2_000
 MAX_JOB_BYTES: Final = 512 * 1024
 #: A job's buffer is dropped if its caller has not read it for this long.
 READER_TIMEOUT_S: Final = 60.0
@@ -31,6 +32,8 @@ class LiveBuffers:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._buffers: Final[TTLCache[JobId, _Buffer]] = TTLCache(MAX_JOBS, READER_TIMEOUT_S, clock)
+        #: The end of the output of other calls, by task and worker address.
+        self.tails: Final[LRUCache[tuple[TaskId, str | None], str]] = LRUCache(MAX_TAILS)
 
     def add(self, job: JobId, task: TaskId, pieces: Sequence[Piece]) -> bool:
         """Keep output for a job's caller. Return False if there is no reader or no room."""

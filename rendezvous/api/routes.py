@@ -292,7 +292,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/earnings", earnings.earnings, roles=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
-    Route("GET", "/v1/workers", workers.workers, roles=_OPERATOR, item=workers.WorkerView, queries=_PAGED),
+    Route("GET", "/v1/workers", workers.workers, roles=_OWNER, item=workers.WorkerView, queries=_PAGED),
     Route("GET", "/v1/workers/{id}", workers.worker, roles=_OPERATOR),
     Route(
         "DELETE",

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
+from rendezvous.api.operator.workers import id_of
 from rendezvous.api.requester.calls import list_worker_names, summarize_calls
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
@@ -124,11 +125,12 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
 async def _load_calls(server: ApiServer, job: JobView) -> dict[str, Any]:
     now = server.wall()
     names = list_worker_names(server)
+    cores = {id_of(one.ref): one.facts.resources.cores for one in server.fleet.all() if one.facts.resources}
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         attempts = reader.job_attempts(job, now=now)
         summary = summarize_calls(reader, job, attempts, names)
-        return {"summary": summary, "stream": build_task_stream(attempts.recent, summary.workers)}
+        return {"summary": summary, "stream": build_task_stream(attempts.recent, summary.workers, cores)}
 
     return await server.ledger.read(load)
 

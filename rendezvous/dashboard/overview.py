@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Container, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from swarm.wire import JobView
 MAX_JOBS: Final = 8
 MAX_SITES: Final = 8
 MAX_WORKERS: Final = 8
+USAGE_DAYS: Final = 30
 #: Urgent problems lead the page, so only a few are expanded.
 MAX_PROBLEMS: Final = 3
 MAX_LISTED_PROBLEMS: Final = 12
@@ -57,10 +59,26 @@ def _describe_workers(server: ApiServer, cores: Mapping[WorkerRef, Cores]) -> di
     }
 
 
+def _describe_core_use(reader: LedgerReader, live: Container[WorkerRef], now: float) -> dict[str, Any]:
+    """Add up the cores in use and the core-hours, by requester and by machine."""
+    requesters: defaultdict[str, dict[str, float]] = defaultdict(lambda: {"cores": 0, "hours": 0.0})
+    machines = requesters.copy()
+    amounts = [
+        (one.owner, one.worker, "cores", float(one.cores)) for one in reader.list_held_cores() if one.worker in live
+    ]
+    for owner, worker, used_s in reader.list_core_time(days=USAGE_DAYS, now=now):
+        amounts.append((owner, worker, "hours", used_s / 3600))
+    for owner, worker, unit, amount in amounts:
+        requesters[owner][unit] += amount
+        machines[workers_api.id_of(worker)][unit] += amount
+    return {"requesters": requesters, "machines": machines, "limits": reader.list_core_limits(), "days": USAGE_DAYS}
+
+
 async def overview(server: ApiServer, request: PageRequest) -> Page:
     now, alerts = server.wall(), server.alerts.active
     step_s = next((step_s for step_s in PERIODS if str(step_s) == request.query("step")), STEPS_S[0])
     workers = _describe_workers(server, await workers_api.read_cores(server))
+    live = {worker.ref for worker in server.fleet.live()}
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         jobs, counts, pauses = _list_recent_jobs(reader), reader.counts(), reader.pauses()
@@ -76,6 +94,7 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
             "forecasts": forecasts(reader, jobs, now=now, server=server),
             "paused": {pause.name for pause in pauses if pause.scope is Scope.JOB},
             "counts": counts,
+            "core_use": _describe_core_use(reader, live, now),
             "active": reader.active_by_worker(),
             "sites": list_active_sites(reader, MAX_SITES, now=now),
             "urgent": [problem for problem in found if problem.is_urgent],

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -48,10 +48,12 @@ class TaskStream:
     omitted_workers: int
 
 
-def build_task_stream(attempts: Sequence[CallAttempt], workers: Sequence[WorkerCalls]) -> TaskStream | None:
+def build_task_stream(
+    attempts: Sequence[CallAttempt], workers: Sequence[WorkerCalls], cores: Mapping[str, int]
+) -> TaskStream | None:
     """Lay out attempts. If there are too many workers, those with the most failures, then the slowest, are kept."""
     by_worker: dict[str, list[CallAttempt]] = {}
-    for attempt in sorted(attempts, key=lambda attempt: attempt.started_at):
+    for attempt in sorted(attempts, key=lambda attempt: (attempt.started_at, not attempt.ran_s, attempt.ended_at)):
         if attempt.worker is not None:
             by_worker.setdefault(id_of(attempt.worker), []).append(attempt)
     if not by_worker:
@@ -64,24 +66,33 @@ def build_task_stream(attempts: Sequence[CallAttempt], workers: Sequence[WorkerC
 
     kept = set(sorted(workers, key=rank, reverse=True)[:MAX_ROWS])
     return TaskStream(
-        rows=[_build_row(worker, by_worker[worker.id], started_at, span_s) for worker in workers if worker in kept],
+        rows=[
+            _build_row(worker, by_worker[worker.id], started_at, span_s, cores.get(worker.id, MAX_LANES))
+            for worker in workers
+            if worker in kept
+        ],
         started_at=started_at,
         ticks_s=[span_s * tick / _TICKS for tick in range(_TICKS + 1)],
         omitted_workers=len(workers) - len(kept),
     )
 
 
-def _build_row(worker: WorkerCalls, attempts: Sequence[CallAttempt], started_at: float, span_s: float) -> Row:
+def _build_row(
+    worker: WorkerCalls, attempts: Sequence[CallAttempt], started_at: float, span_s: float, cores: int
+) -> Row:
+    """Place each attempt in a lane. The start of a prefetched call is unknown, so it follows the previous call."""
     free_at: list[float] = []
     bars = []
     for attempt in attempts:
         lane = next((lane for lane, at in enumerate(free_at) if at <= attempt.started_at), len(free_at))
-        if lane == MAX_LANES:
+        if lane == min(cores, MAX_LANES):
             lane = free_at.index(min(free_at))
         elif lane == len(free_at):
             free_at.append(0.0)
-        free_at[lane] = max(free_at[lane], attempt.ended_at)
+        start = max(attempt.started_at, min(free_at[lane], attempt.ended_at - attempt.run_s))
+        if attempt.ran_s or free_at[lane] <= start:  # otherwise it may only have waited
+            free_at[lane] = max(free_at[lane], start + attempt.run_s)
         width = max(_MIN_WIDTH, 100 * attempt.run_s / span_s)
-        left = min(100 - width, 100 * (attempt.started_at - started_at) / span_s)
+        left = min(100 - width, 100 * (start - started_at) / span_s)
         bars.append(Bar(attempt=attempt, lane=lane, left=round(left, 2), width=round(width, 2)))
     return Row(worker=worker, lanes=len(free_at), bars=bars)

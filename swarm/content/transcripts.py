@@ -15,6 +15,7 @@ from swarm.wire import Count, Request, Response, TaskIdText
 
 __all__: list[str] = []
 
+MAX_TAIL_CHARS: Final = 4_000
 #: The limit on one call's channels together.
 MAX_OUTPUT_BYTES: Final = 32_000_000
 #: After this many changes of channel, only the order within each channel is kept.
@@ -70,6 +71,8 @@ class NewOutput(Request, frozen=True):
     """The output of a running call since its worker's last accepted request."""
 
     pieces: Annotated[tuple[Piece, ...], Meta(max_length=len(Channel))] = ()
+    #: Instead of pieces, the end of the output of a call without ``relays_output``.
+    tail: Annotated[str, Meta(max_length=MAX_TAIL_CHARS)] = ""
 
 
 class OutputReceipt(Response, frozen=True):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, Protocol
 
 import trio
 
 from swarm.content.manifest import MAX_OUTPUT_CHARS
+from swarm.content.transcripts import MAX_TAIL_CHARS
 from swarm.executors.tracebacks import mask_text
 from swarm.functions.interpreter import Streams
 
@@ -18,6 +19,7 @@ __all__: list[str] = []
 #: This leaves room for the masks, and for the line that says how much is missing.
 MAX_KEPT_BYTES: Final = MAX_OUTPUT_CHARS // 2
 PIPE_BYTES: Final = 1024 * 1024
+TAIL_INTERVAL_S: Final = 5.0
 _STDERR: Final = 2
 
 
@@ -46,6 +48,8 @@ class Output:
     """
 
     def __init__(self, environment: Mapping[str, str] | None) -> None:
+        #: Gets the unmasked end of the output while a long call runs.
+        self.send_tail: Callable[[str], Awaitable[None]] | None = None
         self._environment = environment
         self._pipe: int | None = None
         self._end = b""
@@ -62,7 +66,7 @@ class Output:
     async def read_until_readable(self, descriptor: int) -> None:
         """Read from the pipe until another descriptor is readable."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow)
+            nursery.start_soon(self._follow, nursery)
             await trio.lowlevel.wait_readable(descriptor)
             nursery.cancel_scope.cancel()
 
@@ -81,9 +85,21 @@ class Output:
             text = mask_text(text, self._environment)
         return (notice + text)[:MAX_OUTPUT_CHARS]
 
-    async def _follow(self) -> None:
+    async def _follow(self, nursery: trio.Nursery) -> None:
+        send = self.send_tail
         while self._read() and self._pipe is not None:
+            if send and self._end:  # a silent call needs no timer
+                nursery.start_soon(self._send_tails, send)
+                send = None
             await trio.lowlevel.wait_readable(self._pipe)
+
+    async def _send_tails(self, send: Callable[[str], Awaitable[None]]) -> None:
+        sent_bytes = 0
+        while True:
+            await trio.sleep(TAIL_INTERVAL_S)
+            if sent_bytes != self._size_bytes:
+                sent_bytes = self._size_bytes
+                await send(self._end[-MAX_TAIL_CHARS:].decode(errors="replace").replace("\0", "�"))
 
     def _read(self) -> bool:
         """Read what has been printed. Return False if nothing more can be."""

@@ -21,3 +21,5 @@ def test_jobs_keep_their_processes_and_stay_within_their_shares(tmp_path):
         run_models(lab, INTERFACES * 2, load_s=1.0, call_s=0.1, calls=30)
         for interface in INTERFACES:
             run_long_calls(lab, interface, long_s=1.0, long_calls=3)
+        assert lab.operate("keys", "cores", "requester-0", "1") == "requester-0\tlimit 1 core"
+        assert run_models(lab, INTERFACES[:1], load_s=0.1, call_s=0.01, calls=6)["loads"] == 1

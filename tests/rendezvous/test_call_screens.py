@@ -5,8 +5,10 @@ import sys
 import pytest
 from anyio.from_thread import start_blocking_portal
 
+from rendezvous.ledger.core_limits import SetCoreLimit
 from swarm.client import Client
 from swarm.wire import encode
+from swarm.wire.workers import FUNCTION_FAILS
 from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
 from tests.terminal import COLUMNS, read_screen
@@ -88,6 +90,24 @@ async def test_search_and_summary_show_only_what_the_caller_may_see(tmp_path):
                 assert await search(dave, text) == []
         assert (await dave.get(f"/v1/jobs/{lab.job}/calls")).code == "not_found"
         assert (await lab.carol.get(f"/v1/jobs/{lab.job}/calls")).data["calls"] == 3
+
+
+async def test_requester_sees_the_workers_and_who_holds_their_cores(tmp_path):
+    async with running_api(tmp_path) as api:
+        lab = await start_lab(api)
+        why = f"/v1/tasks/{lab.tasks[3]}/why"
+        assert "; carol has held 2 cores for " in (await lab.carol.get(why)).data["message"]
+        await api.server.ledger.call(SetCoreLimit(owner="carol", max_cores=2))
+        assert "limit of 2 cores for carol" in (await lab.carol.get(why)).data["message"]
+
+        workers = (await lab.carol.get("/v1/workers")).data["items"]
+        assert {(one["name"], one["busy_cores"], one["payout"]) for one in workers} == {
+            ("attic", 2, ""),
+            (BROKEN, 0, ""),
+        }
+        assert not any("network" in one for one in workers)
+        api.server.alerts.begin(FUNCTION_FAILS, "it fails", hint="fix it", subject=workers[0]["id"])
+        assert [one.get("is_blamed") for one in (await lab.carol.get("/v1/workers")).data["items"]] == [True, None]
 
 
 def test_worker_can_be_revoked_by_name(stage, tmp_path):

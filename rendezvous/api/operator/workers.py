@@ -21,16 +21,21 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import NoteElsewhere, RemoveWorker
 from rendezvous.ledger.readers.workers import SpotChecked
 from rendezvous.ledger.state.live_workers import LIVE_S
+from swarm.content.calls import CODE_KIND, SENDER_LABEL_PREFIX, accepts_sender
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Stats
 from swarm.wire import Page, Response
 from swarm.wire.payments import EarningsView
-from swarm.wire.workers import Stall, TaskFilter
+from swarm.wire.workers import FUNCTION_FAILS, Stall, TaskFilter
 
 log = structlog.get_logger()
 
 _ID_SEPARATOR: Final = ":"
+_SHOWN_TO_REQUESTERS: Final = (
+    *("id", "address", "instance", "name", "version", "status", "stall", "last_seen_s", "is_trusted", "is_blamed"),
+    *("refuted", "slots", "free", "active", "cores", "busy_cores", "active_calls", "memory_bytes"),
+)
 
 
 class _OwnerFields(Response, frozen=True, kw_only=True):
@@ -52,6 +57,10 @@ class _OwnerFields(Response, frozen=True, kw_only=True):
     busy_cores: int | None = None
     #: The number of its active tasks that are function calls. Absent if it runs no functions.
     active_calls: int | None = None
+    #: The memory that it offers to calls.
+    memory_bytes: int | None = None
+    #: True if it fails a function that other workers complete.
+    is_blamed: bool = False
 
 
 class WorkerView(_OwnerFields, frozen=True):
@@ -150,7 +159,13 @@ def view(
         cores=None if cores is None else cores.total,
         busy_cores=None if cores is None else cores.busy,
         active_calls=None if cores is None else cores.calls,
+        memory_bytes=getattr(worker.facts.resources, "memory_bytes", None),
+        is_blamed=_is_blamed(server, worker),
     )
+
+
+def _is_blamed(server: ApiServer, worker: Worker) -> bool:
+    return any(alert.code == FUNCTION_FAILS and alert.subject == id_of(worker.ref) for alert in server.alerts.active)
 
 
 async def add_earnings(server: ApiServer, views: Sequence[WorkerView], *, wait: bool = True) -> list[WorkerView]:
@@ -166,7 +181,7 @@ async def read_worker_stats(server: ApiServer) -> tuple[dict[WorkerRef, int], di
 
 
 async def workers(server: ApiServer, call: Call) -> Page | Refusal:
-    """List workers with their state, slots and statistics."""
+    """List workers with their state, slots and statistics. Requesters see no payment or network details."""
     after = call.queries["cursor"] or ""
     await sync_trusted_workers(server)
     active, checked = await read_worker_stats(server)
@@ -177,8 +192,23 @@ async def workers(server: ApiServer, call: Call) -> Page | Refusal:
     )
     remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
-    items = await add_earnings(server, remaining[:limit])
+    if (requester := call.identity.owner_filter) is None:
+        items = await add_earnings(server, remaining[:limit])
+    else:
+        items = [_redact(item, requester) for item in remaining[:limit]]
     return Page(items=tuple(items), next=remaining[limit - 1].id if len(remaining) > limit else None)
+
+
+def _redact(item: WorkerView, requester: str) -> WorkerView:
+    """Return what a requester may know about a worker."""
+    accepts_code = CODE_KIND in item.kinds and accepts_sender(item.labels, requester)
+    return WorkerView(
+        **{name: getattr(item, name) for name in _SHOWN_TO_REQUESTERS},
+        payout="",
+        kinds={kind: version for kind, version in item.kinds.items() if kind != CODE_KIND or accepts_code},
+        labels=(SENDER_LABEL_PREFIX + requester,) if accepts_code else (),
+        stats=Stats(tasks_done=item.stats.tasks_done, tasks_failed=item.stats.tasks_failed),
+    )
 
 
 async def get_calling_worker(server: ApiServer, call: Call) -> Worker | Refusal:

@@ -5,6 +5,7 @@ Another requester's task or job is reported as ``not_found``. Lists use keyset p
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -17,10 +18,10 @@ from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
 from rendezvous.errors import job_not_found, task_not_found
-from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.readers.calls import HeldCores
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
 from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, NOT_TRUSTED, OTHER_SENDERS
@@ -28,6 +29,7 @@ from rendezvous.policy.families import choose_rules
 from rendezvous.policy.pauses import check_paused, pauses_of
 from swarm.content.calls import CODE_KIND
 from swarm.formatting.counts import number_of
+from swarm.formatting.durations import age
 from swarm.formatting.forecast import Forecast
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
@@ -56,6 +58,7 @@ CURSOR: Final = Query(name="cursor", help="The `next` value of the previous page
 INTEGER_CURSOR: Final = Query(name="cursor", help="The `next` value of the previous page.", at_most=MAX_INT)
 #: Maximum number of errors listed after cancelling or replaying a job.
 MAX_LISTED_ERRORS: Final = 20
+MAX_LISTED_HOLDERS: Final = 5
 #: Refusals that end when running tasks finish.
 _BUSY: Final = frozenset({RefusalCode.CONCURRENCY_LIMIT, RefusalCode.CLAIM_BUDGET, RefusalCode.JOB_LIMIT})
 
@@ -77,6 +80,8 @@ class WhyView(Response, frozen=True):
     message: str
     live_workers: int
     workers: tuple[WorkerWhy, ...] = ()
+    #: The end of what a running call of sent code has printed, unless its program shows that.
+    output: str = ""
     #: The code of the root's outage, if that is the reason.
     outage: str | None = None
 
@@ -181,12 +186,11 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         return task_not_found(task_id)
     view, refusals, paused, active = result
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
-    holder = workers.get(WorkerRef(view.assignee or "", view.instance or ""))
     outages = () if view.status in TERMINAL else find_outages(server)
     if outages:
         message = f"{outages[0].message}; {outages[0].hint}"
     elif view.status == Status.ACTIVE:
-        message = _describe_holder(view, holder)
+        message = _describe_holder(server, view)
     else:
         eligible = [ref for ref, refusal in refusals if refusal is None]
         message = _explain(
@@ -203,6 +207,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         status=view.status,
         message=message + await _describe_faults(server, view),
         live_workers=len(live),
+        output=server.live_output.tails.get((task_id, view.assignee), "") if view.status == Status.ACTIVE else "",
         outage=outages[0].code if outages else None,
         workers=tuple(
             WorkerWhy(
@@ -216,11 +221,14 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     )
 
 
-def _describe_holder(view: TaskView, holder: Worker | None) -> str:
+def _describe_holder(server: ApiServer, view: TaskView) -> str:
+    holder = server.fleet.get(WorkerRef(view.assignee or "", view.instance or ""))
     message = f"the task is running on {holder.name if holder else view.assignee}"
-    if holder is None and choose_rules(view.kind, view.urls).survives_outages:
-        return f"{message}, which is offline; to move the call now, run: swarm retry {view.id}"
-    if holder is not None and (stall := holder.stall) is not None and not stall.is_planned:
+    if holder is None or not server.fleet.is_live(holder):
+        if choose_rules(view.kind, view.urls).survives_outages:
+            return f"{message}, which is offline; to move the call now, run: swarm retry {view.id}"
+        return f"{message}, which is offline; the task moves when its lease expires"
+    if (stall := holder.stall) is not None and not stall.is_planned:
         return f"{message}, which is stalled: {stall.message}; {stall.hint}"
     return message
 
@@ -236,13 +244,31 @@ async def _describe_competition(
     server: ApiServer, view: TaskView, refusals: list[tuple[WorkerRef, Refusal | None]]
 ) -> str:
     """Return the clauses that say what is ahead of a task, if it only waits for its turn."""
-    if view.urls or not any(refusal is None or refusal.code in _BUSY for _, refusal in refusals):
+    capable = {ref for ref, refusal in refusals if refusal is None or refusal.code in _BUSY}
+    if view.urls or not capable:
         return ""
     workers = [worker.facts for worker in server.fleet.live()]
-    competition = await server.ledger.read(lambda reader: reader.competition(view.id, workers, now=server.wall()))
+    competition, held = await server.ledger.read(
+        lambda reader: (reader.competition(view.id, workers, now=server.wall()), reader.list_held_cores())
+    )
     if competition is None:
         return ""
-    return "".join(f"; {clause}" for clause in _list_competition(competition))
+    holders = _list_holders([entry for entry in held if entry.worker in capable], server.ledger.now())
+    return "".join(f"; {clause}" for clause in (*holders, *_list_competition(competition)))
+
+
+def _list_holders(held: list[HeldCores], now: float) -> list[str]:
+    cores: Counter[str] = Counter()
+    for entry in held:
+        cores[entry.owner] += entry.cores
+    clauses = []
+    for owner, count in cores.most_common(MAX_LISTED_HOLDERS):
+        since = max(entry.since for entry in held if entry.owner == owner)
+        clauses.append(f"{owner} has held {number_of(count, 'core')} for {age(max(0.0, now - since))}")
+        del cores[owner]
+    if cores:
+        clauses.append(f"others hold {number_of(cores.total(), 'core')}")
+    return clauses
 
 
 def _list_competition(competition: Competition) -> list[str]:
@@ -259,7 +285,7 @@ def _list_competition(competition: Competition) -> list[str]:
     if competition.requesters:
         rivals.append(number_of(competition.requesters, "other requester"))
     if rivals:
-        clauses.append(f"its job takes turns with {' and '.join(rivals)}")
+        clauses.append(f"its job shares the workers with {' and '.join(rivals)}")
     return clauses
 
 

@@ -21,9 +21,12 @@ MAX_BLOCKS_PER_TASK: Final = 3 * MAX_OUTPUT_BLOCKS
 
 async def send_live_output(server: ApiServer, call: Posted[NewOutput]) -> OutputReceipt | Refusal:
     """Pass a running call's new output to its caller's terminal."""
-    held = await _find_call(server, call)
+    held = await _find_call(server, call, must_relay=not call.body.tail)
     if isinstance(held, Refusal):
         return held
+    if call.body.tail and call.identity.worker:
+        server.live_output.tails[call.path("id"), call.identity.worker.address] = call.body.tail
+        return OutputReceipt(is_accepted=True)
     return OutputReceipt(server.live_output.add(held.job, call.path("id"), call.body.pieces))
 
 
@@ -37,11 +40,11 @@ async def upload_output(server: ApiServer, call: Call) -> Empty | Refusal:
     return await server.inputs.add(held.job, held.owner, call.path("id"), [(raw_cid(call.raw), call.raw)]) or Empty()
 
 
-async def _find_call(server: ApiServer, call: Call) -> RelayingCall | Refusal:
+async def _find_call(server: ApiServer, call: Call, *, must_relay: bool = True) -> RelayingCall | Refusal:
     worker = call.identity.worker
     if worker is None:
         return NOT_A_WORKER
     now = server.ledger.now()
     return await server.ledger.read(
-        lambda reader: reader.find_relaying_call(worker, call.path("id"), now=now), brief=True
+        lambda reader: reader.find_relaying_call(worker, call.path("id"), now=now, must_relay=must_relay), brief=True
     )

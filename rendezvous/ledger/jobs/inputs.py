@@ -153,12 +153,14 @@ class InputReader(Reader):
             return Refusal(RefusalCode.NOT_FOUND, f"{cid} is not a block of the input {input_cid}")
         return StoredBlock(held.owner, stored[cid])
 
-    def find_relaying_call(self, worker: WorkerRef, task: TaskId, *, now: float) -> RelayingCall | Refusal:
+    def find_relaying_call(
+        self, worker: WorkerRef, task: TaskId, *, now: float, must_relay: bool
+    ) -> RelayingCall | Refusal:
         """Look up a call for a worker, which must hold its lease."""
         held = self._find_held(worker, task, now)
         if isinstance(held, Refusal):
             return held
-        if held.call is None or not held.call.relays_output:
+        if held.call is None or (must_relay and not held.call.relays_output):
             return Refusal(RefusalCode.NOT_FOUND, f"task {task} does not relay its output")
         sql = "SELECT cid FROM input_blocks WHERE job = :job AND input = :task"
         return RelayingCall(held.job_id, held.owner, len(self._database.rows(sql, job=held.job, task=task)))

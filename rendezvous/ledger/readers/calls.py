@@ -16,6 +16,7 @@ from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from rendezvous.ledger.state.job_queues import DAY_S
 from swarm.content.call_text import format_call
 from swarm.content.calls import CODE_KIND, name_function
 from swarm.model import Cid, JobId, Status, TaskId, Transition
@@ -32,6 +33,8 @@ MAX_SLOWEST: Final = 5
 MAX_EVENTS: Final = 30_000
 #: Larger task bodies are read only for the calls that a summary names.
 _MAX_BODY_CHARS: Final = 2_000
+#: A call that a worker has held for longer has started.
+_MAX_PREFETCH_S: Final = 5.0
 _FAILURES: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE, Transition.FAIL_BY_HAND})
 
 
@@ -64,10 +67,12 @@ class CallAttempt:
     detail: str = ""
     #: The call ended with this failure.
     is_dead_letter: bool = False
+    #: The time for which a completed call occupied a process, if its worker has reported that.
+    ran_s: float | None = None
 
     @property
     def run_s(self) -> float:
-        return max(0.0, self.ended_at - self.started_at)
+        return self.ran_s or max(0.0, self.ended_at - self.started_at)
 
 
 @attrs.frozen(kw_only=True)
@@ -94,6 +99,15 @@ class ActiveCalls(NamedTuple):
     cores: int
 
 
+class HeldCores(NamedTuple):
+    """The cores that a requester's calls hold on a worker, and the time at which that number last grew."""
+
+    owner: str
+    worker: WorkerRef
+    cores: int
+    since: float
+
+
 class CallReader(Reader):
     """The function call queries of the ledger reader."""
 
@@ -112,6 +126,34 @@ class CallReader(Reader):
                 cores = row.tasks * requirements.cores
                 active.append(ActiveCalls(WorkerRef(row.address, row.instance), row.tasks, cores))
         return active
+
+    def list_held_cores(self) -> list[HeldCores]:
+        sql = """
+            SELECT owner, address, instance, sum(cores), max(since) FROM holdings
+            JOIN jobs ON jobs.n = job JOIN workers ON workers.n = worker
+            WHERE is_call = 1 AND cores > 0 GROUP BY owner, address, instance
+        """
+        return [HeldCores(row[0], WorkerRef(*row[1:3]), *row[3:]) for row in self._database.rows(sql)]
+
+    def list_core_time(self, *, days: int, now: float) -> list[tuple[str, WorkerRef, float]]:
+        """Return the core-seconds of recent and running calls, as parts that each have a requester and a worker."""
+        sql = """
+            SELECT owner, address, instance, used.key, used_s FROM (
+                SELECT owner, worker, '' AS key, sum(used_s) AS used_s FROM core_usage WHERE day > :day GROUP BY 1, 2
+                UNION ALL
+                SELECT owner, worker, demands.key, sum(:now - granted_at) FROM tasks JOIN jobs ON jobs.n = tasks.job
+                JOIN lanes ON lanes.n = lane JOIN demands ON demands.n = demand
+                WHERE status = 'active' AND granted_at < :started GROUP BY 1, 2, 3) used
+            JOIN workers ON workers.n = used.worker
+        """
+        parts = []
+        for row in self._database.rows(sql, day=int(now // DAY_S) - days, now=now, started=now - _MAX_PREFETCH_S):
+            worker = WorkerRef(row.address, row.instance)
+            if not row.key:
+                parts.append((row.owner, worker, row.used_s))
+            elif (running := decode_requirements(row.key)).rules.uses_process:
+                parts.append((row.owner, worker, row.used_s * running.cores))
+        return parts
 
     def list_core_limits(self) -> dict[str, int]:
         rows = self._database.rows("SELECT owner, max_cores FROM requesters WHERE max_cores IS NOT NULL")
@@ -189,7 +231,8 @@ class CallReader(Reader):
             JOIN tasks ON tasks.seq = timed.seq
             WHERE granted_at IS NOT NULL AND status IN ('active', 'completed', 'failed')
                 AND (status <> 'failed' OR reason <> 'expired')
-            ORDER BY CASE WHEN status = 'active' THEN :now ELSE finished_at END - granted_at DESC LIMIT :limit
+            ORDER BY coalesce(ran_s, CASE WHEN status = 'active' THEN :now ELSE finished_at END - granted_at) DESC
+            LIMIT :limit
         """
         rows = self._database.rows(sql, job=job, skip=skip, window=TIMED_CALLS, now=now, limit=MAX_SLOWEST)
         return {row.seq for row in rows}
@@ -198,7 +241,7 @@ class CallReader(Reader):
         """Return the rows of those tasks that are calls."""
         sql = """
             SELECT tasks.seq, tasks.id, status, granted_at, finished_at, reason, detail, events, last_event, address,
-                instance, demands.key,
+                instance, demands.key, ran_s,
                 (SELECT body FROM task_bodies WHERE seq = tasks.seq AND length(body) <= :max_chars) AS body
             FROM tasks JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
             LEFT JOIN workers ON workers.n = tasks.worker
@@ -261,6 +304,7 @@ def _pair_events(row: Any, events: Sequence[Any], now: float) -> Iterator[CallAt
             reason=end.reason or "",
             detail=end.detail or "",
             is_dead_letter=row.status == Status.FAILED and end.id == row.last_event,
+            ran_s=row.ran_s if end.move == Transition.COMPLETE else None,
         )
     if row.status == Status.FAILED and not any(event.id == row.last_event for event in events):
         yield attrs.evolve(_build_last_attempt(row, now), worker=None)  # it failed while no worker held it
@@ -286,6 +330,7 @@ def _build_last_attempt(row: Any, now: float) -> CallAttempt:
         reason=row.reason or "",
         detail=row.detail or "",
         is_dead_letter=row.status == Status.FAILED,
+        ran_s=row.ran_s,
     )
 
 

@@ -35,12 +35,12 @@ _WAITING_JOBS: Final = Sql("""
 
 
 class Competition(NamedTuple):
-    """The work that a task which takes turns must wait for, on the workers that can run it.
+    """The work that a task without URLs must wait for, on the workers that can run it.
 
     Attributes:
         earlier_tasks: the tasks before it in its job's queue, up to ``MAX_COUNTED``.
         urgent_tasks: the tasks of its tier that have a higher priority.
-        own_jobs: its requester's other jobs that take turns with it.
+        own_jobs: its requester's other jobs that compete with it.
         requesters: the other requesters that do.
     """
 
@@ -102,7 +102,7 @@ def explain_refusals(
 def find_competition(
     database: ReadingDatabase, task: TaskId, workers: Sequence[WorkerFacts], *, settings: LedgerSettings, now: float
 ) -> Competition | None:
-    """Return what is ahead of a pending task, or None if it does not take turns."""
+    """Return what is ahead of a pending task, or None if it has URLs."""
     tx = read_only_transaction(database, settings=settings, now=now)
     row = tx.tasks_by_id([task]).get(task)
     if row is None or row.requirements.priority is None:
@@ -126,7 +126,7 @@ def find_competition(
 def _list_rivals(
     tx: Transaction, requirements: Requirements, workers: Sequence[WorkerFacts]
 ) -> Iterator[tuple[int, Requirements]]:
-    """Yield the requirements of the ready tasks that take turns on the workers which meet the given ones."""
+    """Yield the requirements of the ready tasks that share the workers which meet the given ones."""
     capable = [facts for facts in workers if check_requirements(requirements, facts) is None]
     for number, key in tx.db.rows(READY_REQUIREMENTS):
         other = decode_requirements(key)

@@ -137,9 +137,11 @@ def describe_call(task: TaskView) -> Iterator[tuple[str, object]]:
         yield "elapsed", format_run_time(elapsed_s)
 
 
-def print_output(task: TaskView) -> None:
-    """Print the end of what a failed call printed."""
+def print_output(task: TaskView, client: Client) -> None:
+    """Print the end of what a running or failed call has printed."""
     lines = decode_report(task.report).output.splitlines()
+    if task.status == Status.ACTIVE and read_bundle(task.kind, task.spec):
+        lines = client.why(task.id).get("output", "").splitlines()
     if lines:
         click.echo("\nend of its output:")
     elif task.report is not None:

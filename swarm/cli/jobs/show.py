@@ -219,7 +219,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     if task.result is not None and "render" in task.spec:
         pairs += [("warning", warning) for warning in _load_render_warnings(client, task.result)]
     print_pairs([*pairs, *_list_payments(task)])
-    calls.print_output(task)
+    calls.print_output(task, client)
     click.echo()
     rows = (_timeline_row(entry, names, is_call=is_call_task(task)) for entry in merge_steps(history, task.payments))
     columns = ("time", "event", "status", "by", "fence", "reason")
@@ -230,7 +230,7 @@ def _load_worker_names(client: Client, tasks: Sequence[TaskView]) -> dict[str, s
     """Return the names, by address, that a terminal shows for the workers of these tasks."""
     if not sys.stdout.isatty():
         return {}
-    with suppress(ApiError):  # only operators may list workers
+    with suppress(ApiError):  # a root before 0.4.0 lists workers only for operators
         return {worker["address"]: worker["name"] for worker in client.workers() if worker.get("name")}
     return calls.load_worker_names(client, tasks[-1].job) if is_call_task(tasks[-1]) else {}
 

@@ -32,7 +32,7 @@ _OPTIONAL_COLUMNS: Final = ("peer ID", "version", "failed checks", "slots", "las
 _OPTIONAL_IN_WIDE_TABLES: Final = ("active", "worker", "failed", "connections", "gossip")
 _OPTIONAL_COLUMNS_WITH_CORES: Final = (
     *("functions", "peer ID", "slots", "version", "failed checks", "active", "last seen"),
-    *("worker", "connections", "gossip", "peers"),
+    *("worker", "connections", "gossip", "peers", "memory"),
 )
 
 
@@ -141,7 +141,7 @@ _LIST_FIELDS: Final = (
 @click.command(cls=Command, examples=[("list all workers", "swarm workers")])
 @as_json
 def workers(as_json: bool) -> None:
-    """List the swarm's workers (operators only)."""
+    """List the swarm's workers."""
     with connect() as client:
         views = list(client.workers())
     if as_json:
@@ -169,8 +169,8 @@ def _print_workers(views: Sequence[Mapping[str, Any]]) -> None:
         columns += ["paid", "pending"]
         rows = [[*row, *_list_earnings(view)] for row, view in zip(rows, views, strict=True)]
     if any("active_calls" in worker for worker in views):
-        columns += ["cores busy", "functions"]
-        rows = [[*row, _format_cores(view), _format_functions(view)] for row, view in zip(rows, views, strict=True)]
+        columns += ["cores busy", "functions", "memory"]
+        rows = [[*row, *_list_call_columns(view)] for row, view in zip(rows, views, strict=True)]
     _add_senders(columns, rows, views)
     print_table(columns, rows, empty="no workers yet", optional=_list_optional_columns(columns), cut=("name",))
 
@@ -207,6 +207,11 @@ def _list_optional_columns(columns: Sequence[str]) -> list[str]:
     elif "peers" in columns or "paid" in columns:
         optional = (*optional, *_OPTIONAL_IN_WIDE_TABLES)
     return [name for name in optional if name in columns]
+
+
+def _list_call_columns(worker: Mapping[str, Any]) -> tuple[object, ...]:
+    memory_bytes = worker.get("memory_bytes")
+    return _format_cores(worker), _format_functions(worker), format_bytes(memory_bytes) if memory_bytes else None
 
 
 def _format_cores(worker: Mapping[str, Any]) -> str | None:
@@ -258,10 +263,11 @@ def _list_transports(worker: Mapping[str, Any]) -> str:
 def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     stats = worker.get("stats") or {}
     seen = worker.get("last_seen_s")
+    status = "blamed" if worker.get("is_blamed") and worker["status"] != "offline" else worker.get("status")
     return (
         f"{worker.get('name') or ''} (trusted)".lstrip() if worker.get("is_trusted") else worker.get("name"),
         Short(worker["address"], shorten_address(worker["address"])),
-        stall["code"] if (stall := worker.get("stall")) else worker.get("status"),
+        stall["code"] if (stall := worker.get("stall")) else status,
         worker.get("active"),
         worker.get("slots"),
         stats.get("tasks_done", 0),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,8 @@ from swarm.content.calls import ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.layout import LAYOUT_LABEL, read_layout
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.errors import MalformedInput
+from swarm.content.transcripts import NewOutput
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.executors.base import TaskFailed, Tools
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children, Needs
@@ -92,9 +93,9 @@ class CodeExecutor(FunctionExecutor):
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
-        if not call.relays_output:
-            return await super()._run(call, task, tools)
         assert self._api is not None  # noqa: S101 -- the worker has started
+        if not call.relays_output:
+            return await self._run_in_child(call, task, tools, partial(_attach_tail, self._api, task))
         relay = Relay(self._api, task.id)
         try:
             outcome = await self._run_in_child(call, task, tools, partial(_attach_relay, relay))
@@ -197,6 +198,15 @@ class CodeExecutor(FunctionExecutor):
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
         if call.entry not in child.versions:
             await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
+
+
+def _attach_tail(api: OutputApi, task: TaskBody, child: ChildProcess) -> None:
+    async def send(tail: str) -> None:
+        with suppress(ApiError, ApiUnreachable):  # the report has the output too
+            await api.send_live_output(task.id, NewOutput(tail=tail))
+
+    assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
+    child.output.send_tail = send
 
 
 def _attach_relay(relay: Relay, child: ChildProcess) -> None:

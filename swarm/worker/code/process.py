@@ -95,7 +95,8 @@ class GuestProcess(ChildProcess):
             "USER": "swarm",
             **variables,
         }
-        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=capture or Output(None))
+        self.output: Final = Output(None)
+        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=capture or self.output)
 
     def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
         """Return the child's view of its directory, its interpreter, and its scratch directory."""

@@ -14,6 +14,8 @@ def test_pages_lead_from_a_search_to_a_failed_calls_output(dashboard, root):
     dashboard.goto("/")
     expect(dashboard.locator("#figures")).to_contain_text("Cores busy 2 of 4 2 free")
     expect(dashboard.locator("#figures")).not_to_contain_text("slots")
+    for name in ("carol", "attic"):
+        expect(dashboard.locator("#cores").get_by_role("row", name=f"{name} 2 ")).to_be_visible()
     dashboard.goto("/workers")
     expect(dashboard.get_by_role("row", name="attic")).to_contain_text("busy 2 of 2 lab.fit 2", use_inner_text=True)
     dashboard.goto("/failed")

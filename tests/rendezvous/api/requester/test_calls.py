@@ -101,8 +101,8 @@ async def test_why_says_what_is_ahead(tmp_path, database):
         await submit(dave, 3, priority=6)
         await alice.poll(hello=NEW, want=8, limits={"per_host": 1, "call_slots": 1})
 
-        assert (await carol.get(f"/v1/tasks/{last}/why")).data["message"].split("; ")[1:] == [
+        assert (await carol.get(f"/v1/tasks/{last}/why")).data["message"].split("; ")[2:] == [
             "it is behind 2 tasks with a higher priority",
             "it is behind 3 tasks of its own job",
-            "its job takes turns with 1 other job of the same requester and 1 other requester",
+            "its job shares the workers with 1 other job of the same requester and 1 other requester",
         ]

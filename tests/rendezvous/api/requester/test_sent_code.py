@@ -219,3 +219,16 @@ async def test_output_is_bounded_and_passes_only_from_the_assignee_to_the_owner(
         assert statuses == [200] * MAX_BLOCKS_PER_TASK + [400]
         assert (await carol.get(f"{path}/output/{raw_cid(b'0')}")).status == 200
         assert (await dave.get(f"{path}/output/{raw_cid(b'0')}")).code == "not_found"
+
+
+async def test_owner_sees_the_end_of_a_running_calls_output(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        await submit_calls(carol, 1)
+        alice, bob = await join(api, "alice"), await join(api, "bob")
+        (grant,) = (await alice.poll(want=1))["grants"]
+        path = f"/v1/tasks/{grant['task']['id']}"
+
+        await alice.post(f"{path}/live-output", {"tail": "epoch 3"})
+        assert (await bob.post(f"{path}/live-output", {"tail": "other"})).code == "invalid_assignee"
+        assert (await carol.get(f"{path}/why")).data["output"] == "epoch 3"

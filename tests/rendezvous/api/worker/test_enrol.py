@@ -155,7 +155,7 @@ async def test_endpoints_enforce_roles(tmp_path: Path) -> None:
 
         assert (await alice.get("/v1/tasks")).code == "forbidden"
         assert (await carol.post("/v1/turns", alice.build_poll())).code == "forbidden"
-        assert (await carol.get("/v1/workers")).code == "forbidden"
+        assert (await carol.get("/v1/status")).code == "forbidden"
         assert (await carol.get("/metrics")).code == "forbidden"
         assert (await api.operator.get("/v1/workers")).status == 200
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from rendezvous.api.operator.workers import id_of
 from rendezvous.api.requester.calls import group_errors, summarize_calls
 from rendezvous.dashboard.task_stream import build_task_stream
 from rendezvous.ledger.models.ops import DoneItem
@@ -76,7 +77,7 @@ def test_summary_has_each_workers_attempts(world):
     assert group_errors(world.reader, world.reader.failed_calls("executor_error"), NAMES) == summary.errors[:1]
     assert [(entry.worker, entry.calls, entry.cores) for entry in world.reader.active_calls()] == [(ALICE, 1, 1)]
 
-    chart = build_task_stream(attempts.recent, summary.workers)
+    chart = build_task_stream(attempts.recent, summary.workers, {})
     assert chart.ticks_s[-1] == 53
     assert [(bar.left, bar.width, bar.lane) for bar in chart.rows[0].bars[:2]] == [(0, 1.89, 0), (1.89, 16.98, 0)]
 
@@ -150,3 +151,21 @@ def test_job_search_treats_wildcards_as_text(world):
     assert (find("%"), find("t_1"), find("!")) == (["Fit 100%"], ["fit_1!"], ["fit_1!"])
     assert find(job) == find(job[-8:], "owner") == ["fit 1000"]
     assert find("fit", "other") == find(job, "other") == []
+
+
+def test_prefetched_calls_count_only_for_the_time_that_they_ran(world):
+    job = submit(world, 5)
+    *leases, _running = world.claim(ALICE, facts=FACTS, want=5)
+    world.now += 1
+    for lease in leases:
+        world.complete(ALICE, lease, call_record=RECORD, ran_s=0.02)
+
+    summary, attempts = summarize(world, job)
+
+    assert summary.run_times == RunTimes(median_s=0.02, p95_s=0.02, max_s=0.02)
+    (row,) = build_task_stream(attempts.recent, summary.workers, {id_of(ALICE): 1}).rows
+    assert (row.lanes, [bar.left for bar in row.bars[:4]]) == (1, [0, 2, 4, 6])
+    assert [held[1:] for held in world.reader.list_held_cores()] == [(ALICE, 1, world.now - 1)]
+    parts = world.reader.list_core_time(days=30, now=world.now + 9)
+    assert sum(used_s for *_, used_s in parts) == pytest.approx(10.08)
+    assert len(world.reader.list_core_time(days=30, now=world.now + 31 * 86_400)) == 1
