@@ -1,10 +1,14 @@
 """A package index in a directory, with small wheels."""
 
 import base64
+import contextlib
 import hashlib
+import http.server
 import io
 import shutil
+import socket
 import tarfile
+import threading
 import zipfile
 
 WHEEL = "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
@@ -74,3 +78,35 @@ class Index:
         links = (f'<a href="{file}#sha256={digest}">{file}</a>' for file, digest in hashes.items())
         (wheel.parent / "index.html").write_text("\n".join(links))
         return hashes[wheel.name]
+
+
+class IndexServer(http.server.ThreadingHTTPServer):
+    """An index on loopback that counts what it sends. The wheels of ``slow*`` projects wait for ``gate``."""
+
+    def __init__(self, index):
+        super().__init__(("127.0.0.1", 0), lambda *arguments: _Handler(*arguments, directory=index.directory))
+        self.environment = {"UV_DEFAULT_INDEX": f"http://127.0.0.1:{self.server_port}"}
+        self.sent_bytes = 0
+        self.is_waiting = False
+        self.gate = threading.Event()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def server_close(self):
+        self.gate.set()
+        self.shutdown()
+        super().server_close()
+
+
+class _Handler(http.server.SimpleHTTPRequestHandler):
+    def copyfile(self, source, output):
+        if self.path.startswith("/slow") and self.path.endswith(".whl"):
+            self.server.is_waiting = True
+            self.server.gate.wait()
+        self.connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)  # so that what is counted has left
+        with contextlib.suppress(ConnectionError):
+            while chunk := source.read(65536):
+                output.write(chunk)
+                self.server.sent_bytes += len(chunk)
+
+    def log_message(self, *_):
+        pass

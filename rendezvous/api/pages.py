@@ -41,6 +41,7 @@ async def join(server: ApiServer, call: Call) -> web.Response:
         "<p id='placeholder' class='warning'>Replace <code>LINK</code> with the full join link, including the part "
         "after <code>#</code>. The swarm's operator can create one with <code>swarm-root invite</code>.</p>"
         f"{await render_join_steps(charter, None)}"
+        f"{_render_owner_steps()}"
         "<script src='static/any/copy.js'></script>"
     )
     return web.Response(text=page("Join the swarm", body), content_type="text/html", headers=HEADERS)
@@ -65,6 +66,27 @@ machine, in a sandbox without your files or network. It needs Linux and the <cod
 {_render_command("join-tasks", f"{worker} --tasks words")}
 <p>Both also fetch web pages for the swarm. With neither option, the worker does only that.</p></li>
 </ol>"""
+
+
+def _render_owner_steps() -> str:
+    options = "--accept-code --cores 2 --max-memory 4GB --max-disk 5GB --monthly-traffic 50GB"
+    return f"""<h2>Managing the worker</h2><ul class='steps'>
+<li><b>Limits.</b> By default, the worker uses every core at low priority, and up to 10 GB of disk. Sent code gets half
+of the memory. To lend less:
+{_render_command("limits", f"swarm-worker 'LINK' {options}")}
+<p>With <code>--crawl off</code>, it fetches no web pages. <code>swarm-worker status</code> shows what is running, and
+for whom.</p></li>
+<li><b>The service.</b> To keep it running in the background, stop it with Ctrl-C, and pass the same options to:
+{_render_command("service", "swarm-worker install-service 'LINK' --accept-code")}</li>
+<li><b>Pausing.</b> This frees the machine at once, until you run <code>swarm-worker resume</code>. Without
+<code>--now</code>, running tasks finish first.
+{_render_command("pause", "swarm-worker pause --now")}</li>
+<li><b>Upgrading.</b> Repeat step 2. The old version keeps running until you restart the worker, or run
+<code>install-service</code> again with its options.</li>
+<li><b>Removal.</b> Stop the worker, or run <code>swarm-worker remove-service</code>. If it was paid, first collect what
+<code>swarm-worker wallet</code> shows, because this also deletes its keys:
+{_render_command("remove", f"rm -rf {_ENVIRONMENT} ~/.local/share/task-swarm/worker")}</li>
+</ul>"""
 
 
 def _format_install_command(charter: RootIdentity, wheel: Wheel) -> str:

@@ -149,6 +149,7 @@ class Children:
             self.jobs[task.job] = Presence(task.job, task.code_sender or task.requester)
         if task.job_cores:
             self.jobs[task.job].share.total_tokens = task.job_cores
+        self.jobs[task.job].has_code |= task.code_sender is not None
         return self.jobs[task.job]
 
     async def end_job(self, job: JobId, reason: str) -> None:

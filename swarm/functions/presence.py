@@ -10,7 +10,7 @@ import contextlib
 import math
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, Literal
 
 import attrs
 import trio
@@ -52,6 +52,12 @@ class Activity:
     def core_s(self) -> float:
         return 0.0 if self.reserved_at is None else (trio.current_time() - self.reserved_at) * self.resources.cores
 
+    @property
+    def state(self) -> Literal["running", "waiting", "installing"]:
+        if self.is_build:
+            return "installing"
+        return "waiting" if self.process is None else "running"
+
     def interrupt(self, reason: str) -> None:
         """Kill its processes. A call returns to the queue without using an attempt."""
         self.interruption = reason
@@ -78,6 +84,7 @@ class Presence:
     requester: str | None
     activities: list[Activity] = attrs.field(factory=list)
     cached: set[str] = attrs.field(factory=set)
+    has_code: bool = False
     downloaded_bytes: int = 0
     past_core_s: float = 0.0
     active_at: float = attrs.field(factory=trio.current_time)

@@ -298,6 +298,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     faults: tuple[Stall, ...] = ()
     #: True if a hello may include ``resources``.
     accepts_resources: bool = False
+    #: The requesters who may send code. Sent to a worker that accepts code, if the poll had ``stats``.
+    code_senders: tuple[str, ...] | None = None
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

@@ -22,7 +22,7 @@ from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.wire.workers import DISK_FULL, Stall, to_line
 from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.leasing.state_machine import Stage, StateMachine
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads
@@ -340,6 +340,12 @@ class Dispatch:
             self._machine.hold(HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))
         self.apply(self._machine.release(deferred.grant.fence, now))
+
+    def release_running(self) -> None:
+        """Release every task that has no result yet."""
+        for lease in list(self._machine.leases):
+            if lease.stage in (Stage.WAITING, Stage.RUNNING):
+                self._abandon(lease.fence)
 
     def _abandon(self, fence: int) -> None:
         self.apply(self._machine.release(fence, self._clock()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -13,9 +14,11 @@ import trio
 
 from swarm.formatting.hours import Hours
 from swarm.formatting.sizes import format_bytes
+from swarm.functions.children import Children
+from swarm.protocol.poll import PollResponse
 from swarm.wire.workers import Stall
 from swarm.worker.dispatch import Dispatch
-from swarm.worker.settings import WorkerSettings
+from swarm.worker.settings import RELEASE_FILE, WorkerSettings
 from swarm.worker.traffic import TRAFFIC_FILE, MonthlyCap, Traffic
 
 __all__: list[str] = []
@@ -33,19 +36,41 @@ PAUSED: Final = Stall(
 
 @attrs.frozen
 class Duty:
-    """The switch that stops a worker from taking tasks while a limit applies. Running tasks may finish."""
+    """The switch that stops a worker from taking tasks while a limit applies. It also frees the machine."""
 
     dispatch: Dispatch
     hours: Hours | None
     cap: MonthlyCap | None
     wall: Callable[[], float] = time.time
     is_paused: Callable[[], bool] | None = None
+    must_release: Callable[[], bool] = lambda: False
+    children: Children | None = None
 
     async def run(self) -> None:
         """Call ``update`` periodically, until cancelled."""
         while self.hours is not None or self.cap is not None or self.is_paused is not None:
             await trio.sleep(CHECK_INTERVAL_S)
             self.update()
+            if (limit := self._find_limit()) is not None:
+                await self._free_machine(limit)
+
+    async def _free_machine(self, limit: Stall) -> None:
+        """End what no running task needs. After ``pause --now``, end those too."""
+        is_immediate = limit is PAUSED and self.must_release()
+        if self.children is not None:
+            for presence in list(self.children.jobs.values()):
+                if is_immediate or all(activity.is_build for activity in presence.activities):
+                    await self.children.end_job(presence.job, limit.message)
+            await self.children.end_idle(self.children.list_idle())
+        if is_immediate:
+            self.dispatch.release_running()
+
+    def end_denied_jobs(self, nursery: trio.Nursery, response: PollResponse) -> None:
+        """End the jobs whose requesters may no longer send code."""
+        if self.children is not None and response.code_senders is not None:
+            for presence in self.children.jobs.values():
+                if presence.has_code and presence.requester not in response.code_senders:
+                    nursery.start_soon(self.children.end_job, presence.job, "its requester may no longer send code")
 
     def update(self) -> None:
         """Stop or resume taking tasks."""
@@ -82,13 +107,16 @@ def apply_owner_limits(
     *,
     wall: Callable[[], float],
     is_paused: Callable[[], bool] | None = None,
+    children: Children | None = None,
 ) -> tuple[Duty, Traffic | None]:
     """Return the switch and, if traffic is limited, its meter. The month's traffic is saved when ``stack`` closes."""
     cap = None
     if settings.monthly_traffic_bytes is not None:
         cap = MonthlyCap(settings.monthly_traffic_bytes, directory / TRAFFIC_FILE, wall=wall)
         stack.callback(cap.save)
-    duty = Duty(dispatch, settings.hours, cap, wall, is_paused)
+    duty = Duty(
+        dispatch, settings.hours, cap, wall, is_paused, lambda: os.path.exists(directory / RELEASE_FILE), children
+    )
     duty.update()
     if cap is None and settings.bandwidth_bytes_per_s is None:
         return duty, None

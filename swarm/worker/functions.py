@@ -18,7 +18,7 @@ from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import FunctionExecutor, LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
 from swarm.functions.watch import Limits
-from swarm.process.platform import count_cores, read_memory_limit
+from swarm.process.platform import choose_cpus, confine_to_cpus, count_cores, read_memory_limit
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
 from swarm.worker.code.sandbox import GPU, NETWORK, RESERVED, Sandbox
@@ -42,13 +42,11 @@ async def open_executors(
     """
     if isinstance(settings.tasks, str):  # an embedded worker's settings have not been parsed
         raise ConfigurationError("tasks must be a tuple of modules", hint=f"use tasks=({settings.tasks!r},)")
-    size = settings.processes or min(count_cores(), MAX_SLOTS)
+    limits = _apply_limits(settings)
+    size = settings.processes or min(count_cores(), settings.cores or MAX_SLOTS)
     targets = [os.fspath(target) for target in settings.tasks]
     environment = remove_secrets(os.environ, link.invite)
     privacy = Privacy(os.fsencode(settings.data.expanduser().resolve()), settings.send_output)
-    limits = Limits(memory_bytes=settings.max_memory_bytes)
-    if settings.runs_sent_code and settings.max_memory_bytes is None:
-        limits = Limits(memory_bytes=read_memory_limit() // 2)
     sandbox = _open_sandbox(settings, limits)
     if sandbox is not None and GPU not in sandbox.grants and not targets:
         environment[GPU_VARIABLE] = ""  # so that the worker offers none
@@ -66,6 +64,18 @@ async def open_executors(
             _check_count(len(functions), MAX_KINDS - (len(executors) - len(functions)))
             _print_functions(children, say)
         yield executors
+
+
+def _apply_limits(settings: WorkerSettings) -> Limits:
+    """Confine this process to the cores that are lent, and return the limits of its children."""
+    cpus = None if settings.cores is None else choose_cpus(settings.cores)
+    if cpus is not None:
+        confine_to_cpus([os.getpid()], cpus)
+    elif settings.cores is not None:
+        log.warning("cores_not_enforced", reason="on this system, --cores limits only the number of processes")
+    if settings.runs_sent_code and settings.max_memory_bytes is None:
+        return Limits(memory_bytes=read_memory_limit() // 2, cpus=cpus)
+    return Limits(memory_bytes=settings.max_memory_bytes, cpus=cpus)
 
 
 def find_children(executors: Executors) -> Children | None:

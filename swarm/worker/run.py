@@ -42,7 +42,7 @@ from swarm.worker.copies import JobCopies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import apply_owner_limits
 from swarm.worker.execute import execute
-from swarm.worker.functions import open_executors
+from swarm.worker.functions import find_children, open_executors
 from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
@@ -330,15 +330,22 @@ async def work(
             if overdue:
                 apply(overdue)
 
+        children = find_children(means.executors)
         duty, traffic = apply_owner_limits(
-            settings, identity.directory, dispatch, stack, wall=wall, is_paused=means.is_paused
+            settings, identity.directory, dispatch, stack, wall=wall, is_paused=means.is_paused, children=children
         )
         nursery.start_soon(duty.run)
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         if settings.runs_sent_code:
             cast("CodeExecutor", means.executors[CODE_KIND]).start(
-                input_cache, machine.withdraw_label, api, identity.address
+                input_cache,
+                machine.withdraw_label,
+                api,
+                identity.address,
+                traffic=traffic,
+                on_received=counters.add_downloaded,
+                start_soon=nursery.start_soon,
             )
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
@@ -374,7 +381,17 @@ async def work(
         nursery.start_soon(uploads.run)
         nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))
         nursery.start_soon(
-            partial(poll_loop, machine, marks, apply, wake=wake, clock=clock, stats=stats, reconnected=reconnected)
+            partial(
+                poll_loop,
+                machine,
+                marks,
+                apply,
+                wake=wake,
+                clock=clock,
+                stats=stats,
+                reconnected=reconnected,
+                on_response=partial(duty.end_denied_jobs, nursery),
+            )
         )
         nursery.start_soon(partial(expire_leases, machine, apply, leased=leased, clock=clock))
         nursery.start_soon(
@@ -388,8 +405,21 @@ async def work(
             )
         nursery.start_soon(payee.watch_collateral)
         if reporter is not None:
-            source = StatusSource(settings, means, machine, counters, p2p, root_peer, clock=clock)
+            source = StatusSource(
+                settings,
+                means,
+                machine,
+                counters,
+                p2p,
+                root_peer,
+                clock=clock,
+                children=children,
+                cache=input_cache,
+                cap=duty.cap,
+                result_bytes=lambda: storage.total_bytes,
+            )
             reporter.read = source.read
+            stack.callback(reporter.freeze)
             nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
 
         started()

@@ -24,6 +24,8 @@ DEFAULT_GRACE_S: Final = 8.0
 DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when it is used
 #: The worker takes no tasks while this file is in its data directory.
 PAUSE_FILE: Final = "paused"
+#: With this file as well, it releases the tasks that it holds.
+RELEASE_FILE: Final = "paused-now"
 MAX_SLOTS: Final = 256
 #: At a lower rate, a large page would outlast its lease.
 MIN_BYTES_PER_S: Final = 10_000
@@ -204,7 +206,7 @@ class WorkerSettings:
         "name shown in the dashboard, worker lists and errors", default=None, parse=_name, unit="the host name"
     )
     bandwidth_bytes_per_s: int | None = setting(
-        "download rate limit across all sites, such as 500kB/s or 20Mbit/s",
+        "download rate limit for pages, inputs and packages, such as 500kB/s or 20Mbit/s",
         option="bandwidth",
         default=None,
         parse=_bandwidth,
@@ -294,6 +296,12 @@ class WorkerSettings:
     )
     local_pool: bool = setting(
         "run any function of the program that started this worker", default=False, parse=switch, hidden=True
+    )
+    cores: int | None = setting(
+        "number of cores that the worker may use, with its functions and the installation of their packages",
+        default=None,
+        parse=count(1, MAX_SLOTS),
+        unit="all",
     )
 
     def build_filter(self) -> TaskFilter | None:

@@ -15,13 +15,14 @@ import structlog
 import trio
 
 from swarm.api.credentials import read_membership
-from swarm.errors import ConfigurationError, MalformedInput
+from swarm.errors import ConfigurationError, DirectoryLocked, MalformedInput
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
 from swarm.process.browser import find_browser
 from swarm.process.exception_groups import single_exception
 from swarm.process.extras import explain_missing_libp2p
 from swarm.process.sd_notify import notify_ready
+from swarm.process.suspension import suspend_with_descendants
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
@@ -30,7 +31,7 @@ from swarm.worker.last_run import record_options
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.status import StatusReporter, WorkerStatus
+from swarm.worker.status import StatusReporter, WorkerStatus, describe_stale_worker
 
 if TYPE_CHECKING:
     from swarm.crawler.parsing.parser_client import ParserProcess
@@ -94,7 +95,12 @@ def start(
             parser_process = None  # a later attempt starts its own
 
     with ExitStack() as stack:
-        retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
+        stack.callback(signal.signal, signal.SIGTSTP, signal.signal(signal.SIGTSTP, suspend_with_descendants))
+        try:
+            retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
+        except DirectoryLocked as exc:
+            exc.hint = describe_stale_worker(directory) or exc.hint
+            raise
         if options is not None:
             record_options(directory, options)
         reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))

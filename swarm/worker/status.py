@@ -12,6 +12,8 @@ from typing import Final, Literal
 import msgspec
 import trio
 
+from swarm import __version__
+
 __all__: list[str] = []
 
 STATUS_FILE: Final = "status.json"
@@ -22,6 +24,26 @@ SAVE_INTERVAL_S: Final = 15.0
 RATE_SAMPLES: Final = 10
 
 State = Literal["connecting", "working", "idle", "paused", "offline", "stopped"]
+
+
+class ProcessStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A call, a build or an idle child. ``cores`` and ``memory_bytes`` are None if it has no child that is measured."""
+
+    state: Literal["running", "waiting", "installing", "idle"]
+    function: str = ""
+    age_s: int | None = None
+    cores: float | None = None
+    memory_bytes: int | None = None
+
+
+class JobStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A job's presence on the worker. ``disk_bytes`` includes the files that it shares with other jobs."""
+
+    job: str
+    requester: str | None
+    processes: tuple[ProcessStatus, ...]
+    disk_bytes: int
+    downloaded_bytes: int
 
 
 class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,6 +62,9 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         peer_problem: why the root's peer is not connected, once that has lasted for a while.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
         has_urls: False if ``pages`` counts only tasks without URLs.
+        version: None for a worker before 0.4.0.
+        memory_bytes: the memory of all child processes, or None if it runs no functions.
+        month_bytes: the month's traffic, if it is capped.
     """
 
     state: State = "connecting"
@@ -63,6 +88,13 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     has_urls: bool = True
     peers_out_of_reach: int = 0
     bytes_shared: int = 0
+    version: str | None = None
+    jobs: tuple[JobStatus, ...] = ()
+    code_senders: tuple[str, ...] = ()
+    tasks_running: int = 0
+    memory_bytes: int | None = None
+    disk_bytes: int = 0
+    month_bytes: int | None = None
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""
@@ -80,6 +112,9 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             peer_problem=None,
             peer_remedy=None,
             receives_gossip=False,
+            jobs=(),
+            tasks_running=0,
+            memory_bytes=None,
         )
 
 
@@ -91,7 +126,7 @@ class StatusReporter:
     """
 
     def __init__(self, directory: Path, show: Callable[[WorkerStatus], None] | None = None) -> None:
-        self.read: Callable[[], WorkerStatus] = WorkerStatus
+        self.read: Callable[[], WorkerStatus] = lambda: WorkerStatus(version=__version__)
         self.is_shown: Final = show is not None
         self._show = show or (lambda _: None)
         self._path = directory / STATUS_FILE
@@ -115,6 +150,11 @@ class StatusReporter:
                 saved, saved_at = status, now
             await trio.sleep(REFRESH_INTERVAL_S)
 
+    def freeze(self) -> None:
+        """Keep the current figures, because their sources are about to close."""
+        status = self.read()
+        self.read = lambda: status
+
     def close(self) -> None:
         """Report the final figures."""
         status = self.read().as_stopped()
@@ -131,6 +171,15 @@ class StatusReporter:
         except OSError:
             with contextlib.suppress(OSError):
                 self._path.unlink()  # an outdated status would look current
+
+
+def describe_stale_worker(directory: Path) -> str | None:
+    """Return a warning if the running worker is not the installed version."""
+    saved = read_status(directory)
+    if saved is None or saved[0].version == __version__:
+        return None
+    version = saved[0].version or "an older version"
+    return f"The running worker is {version}, but {__version__} is installed. Stop it, and start it again."
 
 
 def read_status(directory: Path) -> tuple[WorkerStatus, float] | None:

@@ -11,15 +11,23 @@ from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
+import msgspec
 import trio
 
+from swarm import __version__
+from swarm.content.calls import ANY_SENDER
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
+from swarm.formatting.counts import number_of
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.sizes import format_bytes
+from swarm.functions.children import Children
+from swarm.functions.presence import Presence
+from swarm.functions.process import ChildProcess
 from swarm.net.proxy import list_proxy_variables
 from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters
+from swarm.worker.inputs.cache import InputCache
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.notices import advise_on_key
@@ -28,7 +36,8 @@ from swarm.worker.payee import HOLD_UNPAID
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch, find_root_transport
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.status import REFRESH_INTERVAL_S, State, WorkerStatus
+from swarm.worker.status import REFRESH_INTERVAL_S, JobStatus, ProcessStatus, State, WorkerStatus
+from swarm.worker.traffic import MonthlyCap
 
 __all__: list[str] = []
 
@@ -51,6 +60,10 @@ class StatusSource:
     _p2p: PeerHandle
     _root_peer: RootPeerWatch
     _clock: Callable[[], float]
+    _children: Children | None
+    _cache: InputCache
+    _cap: MonthlyCap | None
+    _result_bytes: Callable[[], int]
     _summary: tuple[str, ...] = attrs.field(default=(), init=False)
     _earnings: EarningsView | None = attrs.field(default=None, init=False)
 
@@ -83,14 +96,14 @@ class StatusSource:
             peers_out_of_reach = peer.count_out_of_reach()
         problem = self._root_peer.problem
         state, reason, remedy = self._find_state()
-        return WorkerStatus(
+        status = WorkerStatus(
             state=state,
             reason=reason,
             remedy=remedy,
             summary=self._summary,
             sites=tuple(dict.fromkeys(urlsplit(url).hostname or url for url in reversed(counters.recent_urls))),
             pages=counters.pages,
-            has_urls=bool(counters.recent_urls) or not counters.pages,
+            has_urls=bool(counters.recent_urls) or not (counters.pages or self._children),
             tasks_failed=counters.tasks_failed,
             bytes_downloaded=counters.bytes_downloaded,
             bytes_shared=counters.bytes_shared,
@@ -105,6 +118,31 @@ class StatusSource:
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,
         )
+        return self._add_usage(status)
+
+    def _add_usage(self, status: WorkerStatus) -> WorkerStatus:
+        children = self._children
+        return msgspec.structs.replace(
+            status,
+            version=__version__,
+            jobs=() if children is None else tuple(self._list_jobs(children)),
+            code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
+            tasks_running=self._machine.working,
+            memory_bytes=children and sum(tree.memory_bytes for tree in children.watch.trees.values()),
+            disk_bytes=self._cache.total_bytes + self._result_bytes(),
+            month_bytes=self._cap and self._cap.limit_bytes - self._cap.remaining_bytes,
+        )
+
+    def _list_jobs(self, children: Children) -> Iterator[JobStatus]:
+        for presence in children.jobs.values():
+            if processes := tuple(_list_processes(presence, children)):
+                yield JobStatus(
+                    job=presence.job,
+                    requester=presence.requester,
+                    processes=processes,
+                    disk_bytes=self._cache.measure_entries(presence.cached),
+                    downloaded_bytes=presence.downloaded_bytes,
+                )
 
     def _find_state(self) -> tuple[State, str | None, str | None]:
         """Return the state, and any reason for taking no tasks with its remedy."""
@@ -126,7 +164,7 @@ class StatusSource:
         settings, api, address = self._settings, self._resources.api, self._resources.identity.address
         name = self._machine.hello.name or "a worker"
         yield f'Joined "{api.settings.swarm.name}" at {api.url} as {name} ({shorten_address(address)}).'
-        yield f"Limits: {', '.join(_list_limits(settings))}."
+        yield f"Limits: {', '.join(_list_limits(settings, self._children))}."
         for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):
             if hosts:
                 yield f"It {rule} {', '.join(hosts)}."
@@ -147,15 +185,32 @@ class StatusSource:
             yield f"Peers may connect to it on {', '.join(settings.listen) or 'a free port'}."
 
 
-def _list_limits(settings: WorkerSettings) -> Iterator[str]:
+def _list_processes(presence: Presence, children: Children) -> Iterator[ProcessStatus]:
+    def measure(status: ProcessStatus, child: ChildProcess | None) -> ProcessStatus:
+        if child is None or (tree := children.watch.trees.get(child)) is None:
+            return status
+        return msgspec.structs.replace(status, cores=round(tree.measure_cores(), 2), memory_bytes=tree.memory_bytes)
+
+    for activity in presence.activities:
+        age_s = int(trio.current_time() - (activity.reserved_at or activity.started_at))
+        yield measure(ProcessStatus(state=activity.state, function=activity.function, age_s=age_s), activity.process)
+    for child in children.list_idle(presence.job):
+        yield measure(ProcessStatus(state="idle"), child)
+
+
+def _list_limits(settings: WorkerSettings, children: Children | None) -> Iterator[str]:
+    if settings.cores is not None:
+        yield number_of(settings.cores, "core")
+    if children is not None:
+        yield f"{number_of(children.size, 'call')} at once"
     if settings.fixed_slots:
         yield f"{settings.fixed_slots} tasks at once"
     else:
         requests = resolve_concurrency(settings, {}).requests
         yield f"{requests} requests at once{' (raise ulimit -n for more)' if requests < settings.concurrency else ''}"
     yield f"{format_bytes(settings.max_disk_bytes)} of disk"
-    if settings.max_memory_bytes is not None:
-        yield f"{format_bytes(settings.max_memory_bytes)} of memory for functions"
+    if children is not None and children.watch.limits.memory_bytes is not None:
+        yield f"{format_bytes(children.watch.limits.memory_bytes)} of memory for functions"
     rate = settings.bandwidth_bytes_per_s
     yield "any bandwidth" if rate is None else f"{format_bytes(rate)}/s"
     if settings.monthly_traffic_bytes is not None:

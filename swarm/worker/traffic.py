@@ -1,4 +1,4 @@
-"""The owner's limits on downloads of pages and inputs: a bandwidth limit and a monthly cap.
+"""The owner's limits on downloads of pages, inputs and packages: a bandwidth limit and a monthly cap.
 
 Slow reading alone would not limit what sites send, because the kernel buffers every connection. Requests are therefore
 delayed too: each prepays the size of a typical response, and reserves part of the remaining cap.
@@ -18,6 +18,7 @@ import structlog
 import trio
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.formatting.sizes import format_bytes
 from swarm.protocol.identity import write_private
 from swarm.web.capture import TaskDeclined
 from swarm.web.gate import Gate
@@ -132,6 +133,14 @@ class Traffic:
         if size_bytes > prepaid_bytes and self._bytes_per_s < math.inf:
             self._charge(size_bytes - prepaid_bytes)
             await trio.sleep_until(self._free_at)
+
+    def check_size(self, size_bytes: int) -> None:
+        """Decline a task whose download could only use up the cap."""
+        if self._cap is not None and size_bytes > (remaining_bytes := self._check_cap(self._cap)):
+            raise TaskDeclined(
+                f"an input of {format_bytes(size_bytes)} exceeds the {format_bytes(remaining_bytes)} "
+                "that are left of this worker's monthly traffic cap"
+            )
 
     def end(self, *, received_bytes: int, unused_bytes: float) -> None:
         """Refund the part of its prepayment that a request did not use."""

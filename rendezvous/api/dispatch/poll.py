@@ -10,6 +10,7 @@ A loaded root asks for larger polls, and an overloaded one postpones claims (see
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import time
 from collections import Counter
@@ -45,6 +46,8 @@ from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
+from swarm.content.calls import CODE_KIND
+from swarm.errors import LedgerUnavailable
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
 from swarm.wire import REQUEST_DIGEST_KEY
@@ -166,13 +169,21 @@ class PollHandler:
                 response = self._build_empty_response(poll)
             else:
                 response = await self._process(worker, poll, received)
-            response = self._add_mark(state, poll, response)
+            response = self._add_mark(state, poll, await self._add_code_senders(worker, poll, response))
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
             state.responses[poll.boot] = (poll.n, response)
             self._metrics.count("swarm_turns_total", way=transport)
             self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - started_at)
             return response
+
+    async def _add_code_senders(self, worker: Worker, poll: PollRequest, response: PollResponse) -> PollResponse:
+        """Tell a worker whose idle processes it may keep."""
+        if poll.stats is not None and CODE_KIND in worker.facts.kinds:
+            with contextlib.suppress(LedgerUnavailable):  # the poll has been applied, so it needs its response
+                senders = await self._ledger.read(lambda reader: reader.list_code_senders(), brief=True)
+                return msgspec.structs.replace(response, code_senders=tuple(senders))
+        return response
 
     async def _check_mark(self, state: _PollState, poll: PollRequest) -> None:
         if self._marks is not None and poll.mark is not None and poll.mark != state.mark:

@@ -33,7 +33,7 @@ from tests.package_index import Index
 PYTHON = "/usr/bin/python3"
 OWNER = "nobody"
 #: The only programs on a worker's PATH.
-WORKER_PROGRAMS = ("bwrap", "nice")
+WORKER_PROGRAMS = ("bwrap",)
 #: The scenario edits the helper once for each of these values.
 SCALES = (15, 14, 13, 12, 11)
 MAX_FIRST_RESULT_S = 3.0

@@ -5,17 +5,19 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from swarm.eth.amounts import format_eth
 from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.durations import age
+from swarm.formatting.ids import shorten_id
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.process.log_sentences import Sentences, add_remedy, describe_event
 from swarm.process.screen import Screen
 from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, WEBSOCKET
-from swarm.worker.status import WorkerStatus
+from swarm.worker.status import ProcessStatus, WorkerStatus
 
 __all__: list[str] = []
 
@@ -146,6 +148,35 @@ def describe_peer_problem(status: WorkerStatus) -> str | None:
 def describe_sites(status: WorkerStatus) -> str | None:
     is_current = status.state == "working" and status.sites
     return f"Working on {escape_line(list_names(status.sites))}." if is_current else None
+
+
+def describe_usage(status: WorkerStatus) -> Iterator[str]:
+    """Say whose code the worker accepts, and what each job and the whole worker use."""
+    if status.code_senders:
+        yield f"It accepts code from {', '.join(status.code_senders)}."
+    for job in status.jobs:
+        name = escape_line(f"{shorten_id(job.job)} of {job.requester or 'an unnamed requester'}")
+        yield f"Job {name}: {format_bytes(job.disk_bytes)} of disk, {format_bytes(job.downloaded_bytes)} downloaded"
+        for process in job.processes:
+            if process.state != "waiting":
+                yield f"  {_describe_process(process)}"
+        if waiting := sum(process.state == "waiting" for process in job.processes):
+            yield f"  {number_of(waiting, 'call')} waiting for downloads or a core"
+    sizes = {"memory": status.memory_bytes, "disk": status.disk_bytes, "this month's traffic": status.month_bytes}
+    if parts := [f"{format_bytes(size_bytes)} of {name}" for name, size_bytes in sizes.items() if size_bytes]:
+        yield f"In use: {', '.join(parts)}."
+
+
+def _describe_process(process: ProcessStatus) -> str:
+    function = f"{escape_line(process.function)}()"
+    parts = [
+        {"idle": "an idle process", "installing": f"installing packages for {function}"}.get(process.state, function)
+    ]
+    if process.age_s is not None:
+        parts.append(age(process.age_s))
+    if process.memory_bytes is not None:
+        parts += [f"{process.cores:.0%} CPU", f"{format_bytes(process.memory_bytes)} of memory"]
+    return " · ".join(parts)
 
 
 def describe_reason(status: WorkerStatus) -> str | None:

@@ -3,37 +3,58 @@
 from __future__ import annotations
 
 import os
+import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from swarm.cli.worker.options import data_option, suggest_command
+from swarm.errors import ConfigurationError
 from swarm.process.command_line import Command
 from swarm.process.settings import load
 from swarm.protocol.identity import is_locked, read_address
-from swarm.worker.settings import PAUSE_FILE, ROOT_PREFIX, WorkerSettings
+from swarm.worker.settings import PAUSE_FILE, RELEASE_FILE, ROOT_PREFIX, WorkerSettings
+from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
 __all__: list[str] = []
+
+#: The worker checks for a pause, and saves its status, once a second.
+CONFIRM_TIMEOUT_S: Final = 10.0
+POLL_INTERVAL_S: Final = 0.1
 
 
 @click.command(
     cls=Command,
-    examples=[("keep the machine for yourself", "swarm-worker pause")],
+    examples=[
+        ("let the running tasks finish", "swarm-worker pause"),
+        ("free the machine at once", "swarm-worker pause --now"),
+    ],
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @data_option
-def pause(**options: Any) -> None:
+@click.option(
+    "--now", is_flag=True, help="Also end the running tasks. They move to other workers, and lose no attempt."
+)
+def pause(now: bool, **options: Any) -> None:
     """Stop this machine's worker from taking tasks.
 
-    It finishes the tasks that it holds, and stays connected. It remains paused after a restart.
+    It finishes the tasks that it holds, ends its idle processes, and stays connected. A restart keeps it paused.
     """
     directory = _find_directory(options)
     (directory / PAUSE_FILE).touch()
-    if is_locked(directory):
-        click.echo("Paused. The worker finishes the tasks that it holds, and takes no more.")
-    else:
+    if now:
+        (directory / RELEASE_FILE).touch()
+    if not is_locked(directory):
         click.echo("Paused. The worker is not running, and will take no tasks when it starts.")
+    elif now:
+        _wait_for_status(directory, _is_freed)
+        click.echo("Paused. The worker has released its tasks, and ended their processes.")
+    else:
+        _wait_for_status(directory, lambda saved: saved.version or saved.state == "paused")  # 0.2.0 cannot pause
+        click.echo("Paused. The worker finishes the tasks that it holds, and takes no more.")
+        click.echo(f"To end them at once, run: {suggest_command('pause', options['data'])} --now")
     click.echo(f"To continue, run: {suggest_command('resume', options['data'])}")
 
 
@@ -46,6 +67,7 @@ def pause(**options: Any) -> None:
 def resume(**options: Any) -> None:
     """Let a paused worker take tasks again."""
     directory = _find_directory(options)
+    (directory / RELEASE_FILE).unlink(missing_ok=True)
     try:
         (directory / PAUSE_FILE).unlink()
     except FileNotFoundError:
@@ -54,6 +76,20 @@ def resume(**options: Any) -> None:
         click.echo("Resumed.")
     if not is_locked(directory):
         click.echo("It is not running.")
+
+
+def _is_freed(saved: WorkerStatus) -> bool:
+    has_work = saved.jobs or saved.tasks_running or saved.memory_bytes
+    return saved.version is not None and saved.state not in ("idle", "working") and not has_work
+
+
+def _wait_for_status(directory: Path, is_confirmed: Callable[[WorkerStatus], object]) -> None:
+    deadline = time.monotonic() + CONFIRM_TIMEOUT_S
+    while is_locked(directory) and not ((saved := read_status(directory)) and is_confirmed(saved[0])):
+        if time.monotonic() > deadline:
+            hint = describe_stale_worker(directory) or "it may be suspended or outdated, or its disk may be full"
+            raise ConfigurationError("the pause is saved, but the running worker has not confirmed it", hint=hint)
+        time.sleep(POLL_INTERVAL_S)
 
 
 def _find_directory(options: dict[str, Any]) -> Path:

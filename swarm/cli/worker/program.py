@@ -55,7 +55,7 @@ MONEY_COMMANDS: Final = {
 
 COMMANDS: Final = {
     "status": "Show what this machine's worker is doing.",
-    "pause": "Stop taking tasks.",
+    "pause": "Stop taking tasks; with --now, free the machine at once.",
     "resume": "Take tasks again.",
     "install-service": "Run this worker in the background, also after a reboot.",
     "remove-service": "Stop and remove that service.",
@@ -92,6 +92,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
     ),
     "Functions": ("accept_code", "code_senders", "grants", "sandbox", "tasks", "processes"),
     "Limits": (
+        "cores",
         "max_memory_bytes",
         "bandwidth_bytes_per_s",
         "monthly_traffic_bytes",
@@ -126,7 +127,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    common_options="--tasks --processes --discover --name --data --max-disk --hours --payout --concurrency --bandwidth "
+    common_options="--tasks --cores --discover --name --data --max-disk --hours --payout --concurrency --bandwidth "
     "--render --contact",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
@@ -195,7 +196,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
 
         import_lean("httpcore", "swarm.crawler.executors.crawl")  # preload while waiting for the link
         link = sys.stdin.readline()
-        if not (settings.tasks or settings.local_pool):  # a worker for functions starts a parser only if it gets a page
+        if not any((settings.tasks, settings.local_pool, settings.cores)):  # these start a parser at their first page
             parser = ParserProcess()  # any earlier, it would compete with a local root that is starting
             click.get_current_context().call_on_close(parser.close)
     elif discover:

@@ -35,14 +35,14 @@ EXIT_NOT_RUNNING: Final = 1
 @data_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def status(as_json: bool, **options: Any) -> int:
-    """Show this machine's worker: its pages, peers, traffic and earnings.
+    """Show this machine's worker: its limits, running functions, peers, traffic and earnings.
 
     If the worker is not running, show the figures of its last run and exit with code 1.
     """
     import msgspec
 
     from swarm.protocol.identity import is_locked, read_address
-    from swarm.worker.status import WorkerStatus, read_status
+    from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
     directory = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)).data.expanduser()
     read_address(directory)  # fails if this is not a worker's directory
@@ -50,6 +50,8 @@ def status(as_json: bool, **options: Any) -> int:
     saved, age_s = read_status(directory) or (WorkerStatus(), None)
     if not is_running:  # a worker that was killed could not record this
         saved = saved.as_stopped()
+    elif warning := describe_stale_worker(directory):
+        click.echo(fit(warning, sys.stderr), err=True)
     if as_json:
         click.echo(msgspec.json.encode(msgspec.structs.asdict(saved) | {"age_s": age_s and round(age_s, 1)}).decode())
     else:
@@ -68,6 +70,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         describe_reason,
         describe_sites,
         describe_summary,
+        describe_usage,
         format_status_line,
     )
     from swarm.worker.status import SAVE_INTERVAL_S
@@ -85,5 +88,6 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         yield from describe_summary(saved) or [CONNECTING]
         yield from (describe_network(saved), describe_connections(saved), describe_out_of_reach(saved))
         yield from (describe_peer_problem(saved), describe_sites(saved), describe_reason(saved))
+        yield from describe_usage(saved)
         if saved.summary:
             yield format_status_line(saved)

@@ -9,13 +9,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-import os
+import itertools
 import re
-import signal
-import subprocess
-import tempfile
 import uuid
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -30,14 +28,16 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from swarm.code.bundle import Lock, Package
-from swarm.content.call_reports import encode_report
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.errors import MalformedInput
-from swarm.executors.base import TaskFailed
+from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.tracebacks import mask_text
+from swarm.functions.children import MAX_IDLE_S
+from swarm.functions.presence import get_activity
 from swarm.functions.runtime import list_compiled_requirements
-from swarm.model import Reason
+from swarm.process.platform import count_cores
+from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     Python,
@@ -51,9 +51,11 @@ __all__: list[str] = []
 
 #: For this long, calls fail with the cause of the last failed build instead of repeating it.
 FAILURE_TTL_S: Final = 30.0
-#: The time between measurements of the disk space that a build has taken.
-MEASURE_INTERVAL_S: Final = 2.0
-_MAX_OUTPUT_BYTES: Final = 4000
+#: A call that has waited this long for a build is released, so that it keeps no core from other jobs.
+MAX_WAIT_S: Final = 10.0
+#: Earlier downloads cannot be evicted during a build, so they go first if they take more than this of the disk limit.
+MAX_DOWNLOADS_SHARE: Final = 0.25
+_MARKER_FILE: Final = "build-id"
 _INSTALL_OPTIONS: Final = (
     *("--no-build", "--no-compile-bytecode", "--no-python-downloads"),
     *("--link-mode=hardlink", "--quiet", "--color=never"),
@@ -93,11 +95,11 @@ def list_requirements(lock: Lock, python: str) -> tuple[str, ...]:
     except (ValueError, KeyError, RecursionError) as exc:
         raise MalformedInput(f"the lock has an invalid version or marker: {exc}") from exc
     if not is_supported:
-        raise _build_error(f"the code requires Python {lock.requires_python}, but the worker has {python}")
+        raise build_error(f"the code requires Python {lock.requires_python}, but the worker has {python}")
     lines = []
     for pin, package in zip(pins, needed, strict=True):
         if not package.hashes:
-            raise _build_error(f"{package.name} {package.version} has no wheels, and workers do not build packages")
+            raise build_error(f"{package.name} {package.version} has no wheels, and workers do not build packages")
         lines.append(" --hash=sha256:".join((pin, *package.hashes)))
     return tuple(lines)
 
@@ -126,41 +128,60 @@ class Plan:
         return "environment-" + hashlib.sha256("\n".join(lines).encode(errors="replace")).hexdigest()[:32]
 
 
+@attrs.define
+class _Build:
+    """A build in progress. It is abandoned if no call asks for it for some minutes."""
+
+    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    ended: trio.Event = attrs.field(factory=trio.Event)
+    waiters: int = 0
+    error: Exception | None = None
+
+
 class Environments:
-    """The environments in a worker's cache. One is built at a time.
+    """The environments in a worker's cache. Their builds are independent of each other.
 
     Args:
-        variables: The owner's environment variables, which may configure uv's indexes.
         on_missing: Gets each version of Python that turns out to be unavailable.
+        start_soon: Starts a task that ends with the worker.
     """
 
-    def __init__(self, cache: InputCache, variables: Mapping[str, str], on_missing: Callable[[str], None]) -> None:
+    def __init__(
+        self, cache: InputCache, commands: Commands, on_missing: Callable[[str], None], start_soon: Callable[..., None]
+    ) -> None:
         self._cache: Final = cache
-        self._variables: Final = variables
+        self._variables: Final = commands.variables
+        self._run: Final = commands.run
         self._on_missing: Final = on_missing
+        self._start_soon: Final = start_soon
         self._pythons: Final[dict[str, Python | None]] = {OWN_PYTHON: BASE_PYTHON}
-        self._searching: Final = trio.Lock()
-        self._building: Final = trio.Lock()
-        self._failures: Final[TTLCache[Path, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
+        self._download_locks: Final[defaultdict[int, trio.Lock]] = defaultdict(trio.Lock)
+        self._builds: Final[dict[str, _Build]] = {}
+        self._failures: Final[TTLCache[str, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
 
     async def find_python(self, version: str) -> Python | None:
         """Return an interpreter of a minor version, if uv finds or downloads one. It tries only once."""
-        if version in PYTHONS and version not in self._pythons:
-            async with self._searching:
-                if version not in self._pythons:
-                    self._pythons[version] = await self._search(version)
+        while version in PYTHONS and version not in self._pythons:
+            await self._wait_for_build(f"python-{version}", functools.partial(self._search, version))
         return self._pythons.get(version)
 
-    async def _search(self, version: str) -> Python | None:
-        async with self._cache.open_workspace("downloads") as downloads:
-            _, output = await self._run(build_search_command(version), downloads)
+    async def _search(self, version: str, workspace: Workspace) -> None:
+        command = build_search_command(version)
         try:
-            return msgspec.json.decode(output.rpartition("\n")[2], type=Python)
+            exit_code, output = await self._run(command, workspace, UV_PYTHON_DOWNLOADS="never")
+            if exit_code:
+                _, output = await self._run(command, workspace, UV_PYTHON_INSTALL_DIR=str(workspace.path))
+        except TaskFailed as exc:
+            output = exc.detail
+            await workspace.clear()
+        try:
+            self._pythons[version] = msgspec.json.decode(output.rpartition("\n")[2], type=Python)
+            workspace.pin()
         except msgspec.DecodeError:
             todo = f"run 'uv python install {version}', and restart the worker"
             log.warning("python_not_found", version=version, reason=self._mask(output), todo=todo)
             self._on_missing(version)
-            return None
+            self._pythons[version] = None
 
     @contextlib.asynccontextmanager
     async def open(self, plan: Plan) -> AsyncIterator[Environment]:
@@ -168,33 +189,62 @@ class Environments:
 
         Raises:
             TaskFailed: It cannot be built.
+            TaskDeferred: It is not ready yet.
         """
         async with self._cache.open_workspace(plan.name) as workspace:
-            marker = workspace.path / "build-id"
-            if not marker.exists():
-                async with self._building:
-                    if (failure := self._failures.get(workspace.path)) is not None:
-                        raise failure.with_traceback(None)
-                    if not marker.exists():
-                        await self._build_or_remove(workspace, plan)
-                        marker.write_text(uuid.uuid4().hex)
+            marker = workspace.path / _MARKER_FILE
+            while not marker.exists():
+                await self._wait_for_build(plan.name, functools.partial(self._build, plan))
             runtime = None if plan.python == BASE_PYTHON else workspace.path / "runtime"
             yield Environment(workspace.path / "venv", marker.read_text(), plan.python, runtime)
 
-    async def _build_or_remove(self, workspace: Workspace, plan: Plan) -> None:
+    async def _wait_for_build(self, name: str, fill: Callable[[Workspace], Awaitable[None]]) -> None:
+        """Start to fill a workspace unless that is in progress, and wait until it has ended or was abandoned."""
+        if (failure := self._failures.get(name)) is not None:
+            raise failure.with_traceback(None)
+        if name not in self._builds:
+            self._builds[name] = _Build()
+            self._start_soon(self._supervise, name, fill)
+        build = self._builds[name]
+        build.scope.deadline = trio.current_time() + MAX_IDLE_S
+        build.waiters += 1
+        try:
+            with trio.move_on_after(MAX_WAIT_S):
+                await build.ended.wait()
+        except trio.Cancelled:
+            if build.waiters == 1:
+                build.scope.cancel()
+            raise
+        finally:
+            build.waiters -= 1
+        if not build.ended.is_set():
+            raise TaskDeferred("the code's packages are being installed", retry_after_s=0.0, site_held=True)
+        if build.error is not None:
+            raise build.error
+
+    async def _supervise(self, name: str, fill: Callable[[Workspace], Awaitable[None]]) -> None:
+        build = self._builds[name]
+        call = get_activity()
+        try:
+            with build.scope, call.presence.run(call.function, is_build=True):
+                async with self._cache.open_workspace(name) as workspace:
+                    try:
+                        await fill(workspace)
+                    except TaskFailed as exc:
+                        log.warning("environment_failed", reason=exc.detail)
+                        self._failures[name] = exc
+                        await workspace.clear()
+                        raise
+        except Exception as exc:  # noqa: BLE001 -- supervision boundary: the waiting calls report it
+            build.error = exc
+        finally:
+            del self._builds[name]
+            build.ended.set()
+
+    async def _build(self, plan: Plan, workspace: Workspace) -> None:
         if plan.requirements:
             log.info("environment_building", packages=len(plan.requirements), python=plan.python.version)
         started_at = trio.current_time()
-        try:
-            await self._build(workspace, plan)
-        except TaskFailed as exc:
-            log.warning("environment_failed", reason=exc.detail)
-            self._failures[workspace.path] = exc
-            await workspace.clear()
-            raise
-        log.info("environment_built", took_s=round(trio.current_time() - started_at, 1))
-
-    async def _build(self, workspace: Workspace, plan: Plan) -> None:
         await workspace.clear()
         venv = workspace.path / "venv"
         file = workspace.path / "requirements.txt"
@@ -206,13 +256,14 @@ class Environments:
             settings.write("relocatable = true\n")  # the installed scripts must work at another path
         if plan.python != BASE_PYTHON:
             await self._build_runtime(workspace, plan.python)
-        await self._install(
-            plan.python, ["sync", str(file), f"--python={venv}", "--require-hashes", "--allow-empty-requirements"]
-        )
-        await workspace.measure()
-        # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
-        command = [*python, "-m", "compileall", "-qq", "-j0", "-x", "/tests/", str(venv / "lib")]
-        await self._run(command, workspace)  # some packages have files that do not compile
+        if plan.requirements:
+            await self._install(plan.python, ["sync", str(file), f"--python={venv}", "--require-hashes"])
+            await workspace.measure()
+            # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
+            command = [*python, "-m", "compileall", "-qq", f"-j{count_cores()}", "-x", "/tests/", str(venv / "lib")]
+            await self._run(command, workspace)  # some packages have files that do not compile
+        (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
+        log.info("environment_built", took_s=round(trio.current_time() - started_at, 1))
 
     async def _build_runtime(self, workspace: Workspace, python: Python) -> None:
         runtime = workspace.path / "runtime"
@@ -223,11 +274,15 @@ class Environments:
         program = "import sys; sys.path.append(sys.argv[1]); import swarm.functions.child, swarm.dropin.runner"
         exit_code, output = await self._run([python.executable, "-I", "-S", "-c", program, str(runtime)], workspace)
         if exit_code:
-            raise _build_error(f"the worker's modules do not work with Python {python.version}", self._mask(output))
+            raise build_error(f"the worker's modules do not work with Python {python.version}", self._mask(output))
 
     async def _install(self, python: Python, arguments: Sequence[str]) -> None:
-        async with self._cache.open_workspace("downloads") as downloads:
+        # Builds that shared uv's cache at once would wait for its locks, and fail together if one filled the disk.
+        number = next(number for number in itertools.count() if not self._download_locks[number].locked())
+        async with self._download_locks[number], self._cache.open_workspace(f"downloads{number or ''}") as downloads:
             command = [uv.find_uv_bin(), "pip", *arguments, f"--cache-dir={downloads.path}", *_INSTALL_OPTIONS]
+            if self._cache.measure_entries([downloads.path.name]) > MAX_DOWNLOADS_SHARE * self._cache.max_bytes:
+                await downloads.clear()
             try:
                 exit_code, output = await self._run(command, downloads)
             except TaskFailed:
@@ -236,40 +291,7 @@ class Environments:
         if exit_code:
             output = self._mask(output)
             detail = f"uv cannot install the code's packages for Python {python.version}: {' '.join(output.split())}"
-            raise _build_error(detail, output if len(detail) > MAX_DETAIL_CHARS else "")
+            raise build_error(detail, output if len(detail) > MAX_DETAIL_CHARS else "")
 
     def _mask(self, output: str) -> str:
         return _HASH.sub("…", mask_text(output, self._variables))
-
-    async def _run(self, command: Sequence[str], growing: Workspace) -> tuple[int, str]:
-        """Run a command at low priority, and return its exit code and the end of its output.
-
-        Raises:
-            TaskFailed: The workspace that it fills has outgrown the disk limit.
-        """
-        with tempfile.TemporaryFile() as output:
-            process = await trio.lowlevel.open_process(
-                ["nice", *command],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                cwd=growing.path.parent,
-                env=self._variables,
-                start_new_session=True,
-            )
-            try:
-                while process.returncode is None:
-                    with trio.move_on_after(MEASURE_INTERVAL_S):
-                        await process.wait()
-                    await growing.measure()
-            finally:
-                if process.returncode is None:
-                    os.killpg(process.pid, signal.SIGKILL)
-                    with trio.CancelScope(shield=True):
-                        await process.wait()
-            output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT_BYTES))
-            return process.returncode, output.read().decode(errors="replace").strip()
-
-
-def _build_error(detail: str, output: str = "") -> TaskFailed:
-    return TaskFailed(Reason.SETUP_FAILED, detail, retryable=True, report=encode_report(None, output))

@@ -30,6 +30,7 @@ from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
+from swarm.worker.code.commands import Commands
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
@@ -37,6 +38,7 @@ from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import delete_tree, measure_tree
+from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
 
@@ -83,13 +85,24 @@ class CodeExecutor(FunctionExecutor):
         self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
-    def start(self, cache: InputCache, withdraw_label: Callable[[str], None], api: OutputApi, address: str) -> None:
+    def start(
+        self,
+        cache: InputCache,
+        withdraw_label: Callable[[str], None],
+        api: OutputApi,
+        address: str,
+        *,
+        traffic: Traffic | None,
+        on_received: Callable[[int], object],
+        start_soon: Callable[..., None],
+    ) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
         self._address = address
         cache.holders = self._children
+        commands = Commands(self._variables, cache.max_bytes, traffic, on_received)
         self._environments = Environments(
-            cache, self._variables, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version)
+            cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:

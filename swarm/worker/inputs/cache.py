@@ -93,10 +93,12 @@ class Workspace:
 
     Attributes:
         measure: Counts what has been written, and evicts other entries to make room. Raises ``TaskFailed``.
+        pin: Prevents its eviction until the worker exits.
     """
 
     path: Path
     measure: Callable[[], Awaitable[None]]
+    pin: Callable[[], None]
 
     async def clear(self) -> None:
         await trio.to_thread.run_sync(delete_tree, self.path)
@@ -127,7 +129,7 @@ class InputCache:
     ) -> None:
         self.holders: Holders | None = None
         self._directory = directory.absolute()
-        self._max_bytes = max_bytes
+        self.max_bytes = max_bytes
         self._result_bytes = result_bytes
         self._evict_results = evict_results
         self._admitting = trio.Lock()
@@ -163,8 +165,8 @@ class InputCache:
 
     def check_size(self, size_bytes: int) -> None:
         """Fail the attempt if inputs of this total size can never fit."""
-        if size_bytes > self._max_bytes:
-            detail = f"the task's inputs need {size_bytes:,} bytes, but this worker's --max-disk is {self._max_bytes:,}"
+        if size_bytes > self.max_bytes:
+            detail = f"the task's inputs need {size_bytes:,} bytes, but this worker's --max-disk is {self.max_bytes:,}"
             raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True)
 
     @contextlib.asynccontextmanager
@@ -208,7 +210,7 @@ class InputCache:
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             entry.directory.mkdir(exist_ok=True)
-            yield Workspace(entry.directory, partial(self._measure_workspace, entry))
+            yield Workspace(entry.directory, partial(self._measure_workspace, entry), partial(self._use, key))
         finally:
             self._release(entry)
 
@@ -223,7 +225,7 @@ class InputCache:
                     await self._make_room(1, kept_bytes=size_bytes)
             except (TaskDeferred, TaskFailed):  # a deferred task would download all of it again
                 detail = f"the code's packages need more than {size_bytes:,} bytes, which exceeds this worker's free "
-                detail += f"space or its --max-disk of {self._max_bytes:,}"
+                detail += f"space or its --max-disk of {self.max_bytes:,}"
                 raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True) from None
 
     async def evict(self, size_bytes: int) -> None:
@@ -298,7 +300,7 @@ class InputCache:
             raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True)
 
         def lacks_room() -> bool:
-            allowed_bytes = self._max_bytes - self.total_bytes - self._result_bytes()
+            allowed_bytes = self.max_bytes - self.total_bytes - self._result_bytes()
             return size_bytes > min(allowed_bytes, measure_usable_space(self._directory))
 
         if lacks_room() and self._result_bytes() > self.total_bytes:  # whichever takes more space goes first

@@ -114,6 +114,8 @@ class Download:
 
     async def run(self) -> None:
         """Download the missing leaves. It raises the errors of ``RootSource`` and ``BlockFile.write``."""
+        if self._traffic is not None:
+            self._traffic.check_size(sum(self._file.leaves[cid].size_bytes for cid in self._file.missing))
         is_shared = len(self._file.leaves) >= MIN_SHARED_LEAVES
         with self._scope:
             async with trio.open_nursery() as nursery:

@@ -63,6 +63,7 @@ async def poll_loop(
     clock: Callable[[], float],
     stats: Callable[[], Stats],
     reconnected: Callable[[], None] = lambda: None,
+    on_response: Callable[[PollResponse], None] = lambda _: None,
 ) -> None:
     """Poll whenever a poll is due, until cancelled. ``reconnected`` is called for each new session.
 
@@ -98,6 +99,7 @@ async def poll_loop(
                 log.warning("worker_stalled", reason=HOLD_FILTER)
             machine.resume(DUPLICATE_IDENTITY.code)
             faults = _report_faults(faults, response)
+            on_response(response)
             boot = machine.boot
             apply(machine.handle_response(response, clock()))
             if machine.boot != boot:

@@ -143,13 +143,13 @@ async def test_inputs_and_results_share_the_disk_limit(tmp_path: Path) -> None:
         blocks.close()
 
 
-async def test_download_stops_at_the_monthly_cap(tmp_path: Path) -> None:
+async def test_an_input_beyond_the_monthly_cap_is_not_downloaded(tmp_path: Path) -> None:
     cap = MonthlyCap(LEAF_BYTES, tmp_path / "traffic.json")
     traffic = Traffic(bytes_per_s=None, cap=cap, max_body_bytes=1, at_cap=lambda: None)
     worker = Worker(tmp_path, traffic=traffic)
     with pytest.raises(TaskDeferred, match="monthly traffic cap"):
         await worker.use(generate(8))
-    assert len(worker.sent) < 8
+    assert cap.remaining_bytes == LEAF_BYTES
 
 
 @pytest.mark.parametrize("name", ["", "..", "../data", "/etc/passwd"])
