@@ -33,6 +33,7 @@ class Series:
     Attributes:
         has_chunksize: The program has chosen the size of its chunks, so each is one task.
         is_frozen: None of the program's code runs between its chunks.
+        has_chunks: If false, calls are submitted together only to save time, and each is a chunk by itself.
         scope: Returns the context manager within which each call runs.
         count: The number of calls that have been submitted.
         key: Identifies it. A lone call has None.
@@ -40,6 +41,7 @@ class Series:
 
     has_chunksize: bool = False
     is_frozen: bool = False
+    has_chunks: bool = True
     scope: object = None
     count: int = 0
     pickler: CallPickler | None = None

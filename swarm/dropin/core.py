@@ -135,6 +135,8 @@ class Core:
                 self._error = exc
                 raise
             series.count += len(chunk)
+            if series.pickler is not None and not series.is_frozen:
+                series.pickler.forget()
         self.scheduler.add(calls)
         for index, error in failures.items():
             receiver.finish(index, False, error)
@@ -168,6 +170,8 @@ class Core:
         calls = []
         failures = {}
         for index, (function, args, kwargs) in enumerate(chunk, first_index):
+            if not series.has_chunks:
+                number = next(self._chunks)
             try:
                 parts, data = pickler.dumps(function, args, kwargs)
             except (NeedsThisMachine, ConfigurationError):
@@ -199,10 +203,8 @@ class Core:
 
     def _create_pickler(self, function: object, series: Series) -> CallPickler:
         check = functools.partial(self._place.check, subject=f"a call of {name_function(function)}()")
-        pickler = CallPickler(self._state, self._parts, check, series.scope)
-        if series.is_frozen:
-            series.pickler = pickler
-        return pickler
+        series.pickler = CallPickler(self._state, self._parts, check, series.scope)
+        return series.pickler
 
     def _send_files(self, series: Series, arguments: object) -> None:
         if not (isinstance(self._place, OtherMachines) and self._place.layout.shared):

@@ -27,6 +27,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 #: Iterating over these runs none of the program's code.
 _PLAIN_ITERABLES: Final = (list, tuple, range, itertools.repeat)
+#: Their items are submitted in slices, which grow to this size.
+_MAX_SLICE: Final = 500
 
 
 class ProcessPoolExecutor(process.ProcessPoolExecutor):
@@ -93,9 +95,10 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
         is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
-        mapping = _Map(self, fn, Series(has_chunksize=chunksize > 1, is_frozen=is_frozen), timeout)
+        series = Series(has_chunksize=chunksize > 1, has_chunks=chunksize > 1, is_frozen=is_frozen)
+        mapping = _Map(self, fn, series, timeout)
         rows = zip(*iterables, strict=False)
-        chunks = iter(lambda: tuple(itertools.islice(rows, chunksize)), ())
+        chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
         for chunk in itertools.islice(chunks, buffersize):
             mapping.submit(chunk)
         mapping.series.pickler = None  # it holds the last arguments
@@ -142,13 +145,19 @@ class _Map:
         #: The chunks that need this machine. They follow all others.
         self._fallbacks: Final[collections.deque[Future[list[Any]]]] = collections.deque()
 
+    def choose_slice(self, chunksize: int) -> int:
+        if self.series.has_chunks or not self.series.is_frozen:
+            return chunksize
+        return min(_MAX_SLICE, 1 + self.series.count // 8)
+
     def submit(self, chunk: Any) -> None:
         if (core := self._pool._get_core()) is not None:
             calls: list[Invocation] = [(self._function, args, {}) for args in chunk]
             with contextlib.suppress(NeedsThisMachine):
                 core.submit(calls, self._receiver, self.series, self.series.count)
                 return
-        self._fallbacks.append(self._pool.submit(process._process_chunk, self._function, chunk))
+        for rows in [chunk] if self.series.has_chunks else zip(chunk):
+            self._fallbacks.append(self._pool.submit(process._process_chunk, self._function, rows))
 
     def iterate(self, chunks: Iterator[Any], chunksize: int) -> Iterator[Any]:
         """Yield the results, and submit one of the remaining chunks for each one that is read."""

@@ -39,13 +39,17 @@ __all__: list[str] = []
 _TASKS_PER_PROCESS: Final = 4
 #: The further tasks that the root may have, if waiting would not make their groups larger.
 _MAX_EXTRA_TASKS: Final = 1000
+#: A group may take this much longer than expected, so it gets that much less than an equal share of the waiting calls.
+_OVERRUN: Final = 1.5
 _MAX_CALLS: Final = 4000
 #: A process may idle for a round trip or two after each task.
 _ROUND_TRIPS_PER_GROUP: Final = 80
 _MIN_GROUP_S: Final = 0.1
 _MAX_GROUP_S: Final = 5.0
-#: A few quick calls say little about the others.
-_MAX_GROWTH: Final = 8
+#: A few quick calls say little about the others, so each result adds only this many to a group.
+_GROWTH: Final = 4
+#: Groups stop shrinking at two round trips, or at this many calls if that is less.
+_LAST_CALLS: Final = 8
 
 
 @attrs.define
@@ -58,14 +62,14 @@ class Pace:
     def record(self, sent: int, ran: int, took_s: float | None) -> None:
         if took_s:
             self.call_s = (took_s / ran + (self.call_s or took_s / ran)) / 2
-        self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, max(self.max_calls, _MAX_GROWTH * ran))
+        self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, self.max_calls + _GROWTH * ran)
 
     def choose_size(self, waiting: float, processes: int, round_trip_s: float) -> int:
         """Return the size of the next group. The last ones shrink, so that all processes finish together."""
         if not self.call_s:
             return 1
         group_s = min(_MAX_GROUP_S, max(_MIN_GROUP_S, _ROUND_TRIPS_PER_GROUP * round_trip_s))
-        share = max(waiting / (2 * processes), min(_MAX_GROWTH, 2 * round_trip_s / self.call_s))
+        share = max(waiting / (_OVERRUN * processes), min(_LAST_CALLS, 2 * round_trip_s / self.call_s))
         return max(1, round(min(self.max_calls, group_s / self.call_s, share)))
 
 
@@ -210,6 +214,8 @@ class Scheduler:
             return False  # one process runs calls in order, and that group may return some
         limit = _TASKS_PER_PROCESS * self._place.size
         first = self._waiting[0]
+        if not self._paces[first.context.route.name].call_s:  # until then, each task has one call
+            limit //= 2
         if first.is_fixed or first.is_alone or (len(self._waiting) > 1 and not _can_join(first, self._waiting[1])):
             limit += _MAX_EXTRA_TASKS
         return len(self._groups) < limit
@@ -233,7 +239,7 @@ class Scheduler:
             calls.append(call)
         for _ in calls:
             self._waiting.popleft()
-        group = Group(calls, None if first.is_fixed else max(_MIN_GROUP_S, 1.5 * len(calls) * pace.call_s))
+        group = Group(calls, None if first.is_fixed else max(_MIN_GROUP_S, _OVERRUN * len(calls) * pace.call_s))
         if len(calls) > 1:
             group.start()
         self._groups[group] = None

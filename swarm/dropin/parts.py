@@ -11,7 +11,7 @@ import attrs
 from cachetools import LRUCache
 
 from swarm.content.call_values import SCALAR_TYPES, InputFile
-from swarm.dropin.pickling import Pickled
+from swarm.dropin.pickling import Pickled, is_definition
 from swarm.dropin.state import State
 
 __all__: list[str] = []
@@ -69,7 +69,7 @@ class _Link(NamedTuple):
 
 
 class CallPickler:
-    """A pickler of consecutive calls, between which the program changes no object.
+    """A pickler of consecutive calls. It assumes that their objects are unchanged until ``forget`` is called.
 
     Args:
         check: Raises an exception if a pickle must not be sent.
@@ -105,6 +105,11 @@ class CallPickler:
                 count += 1
         self._check(data)
         return [link.part for link in chain[:count]], data
+
+    def forget(self) -> None:
+        """Forget the last call, except a function that is only a name."""
+        is_name = self._chain and is_definition(self._chain[0].value) and len(self._chain[0].pickled.references) == 1
+        del self._chain[1 if is_name else 0 :]
 
     def _pickle(self, value: object, count: int) -> Pickled:
         return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]])
