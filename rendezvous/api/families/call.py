@@ -24,8 +24,9 @@ from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, compute_digest
 from swarm.content.calls import name_function
+from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
-from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
+from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import MAX_TASK_BYTES, Submission
 
 __all__: list[str] = []
@@ -71,19 +72,19 @@ class CallFamily(PluginFamily):
         """Attach small uploaded arguments, which saves the worker a request for each."""
         if services.inputs is None:
             return granted
-        wanted: dict[JobId, dict[int, Cid]] = defaultdict(dict)
+        wanted: dict[JobId, dict[int, ContentRef]] = defaultdict(dict)
+        free_bytes = MAX_ATTACHED_BYTES_PER_POLL
         for index, grant in enumerate(granted):
             match grant.task.spec.get("arguments"):
-                case {"cid": str(cid), "size_bytes": int(size_bytes)} if size_bytes <= MAX_ATTACHED_BYTES:
-                    wanted[grant.task.job][index] = cid
+                case {"cid": str(cid), "size_bytes": int(size)} if 0 < size <= min(MAX_ATTACHED_BYTES, free_bytes):
+                    wanted[grant.task.job][index] = ContentRef(cid, size)
+                    free_bytes -= size
         prepared = list(granted)
-        free_bytes = MAX_ATTACHED_BYTES_PER_POLL
         with suppress(SwarmError, OSError):  # the worker's own request reports an outage
-            for job, cids in wanted.items():
-                found = await services.inputs.read_small(job, cids.values(), MAX_ATTACHED_BYTES)
-                for index, cid in cids.items():
-                    if (data := found.get(cid)) and len(data) <= free_bytes:
-                        free_bytes -= len(data)
+            for job, refs in wanted.items():
+                found = await services.inputs.read_small(job, [ref.cid for ref in refs.values()], MAX_ATTACHED_BYTES)
+                for index, ref in refs.items():
+                    if (data := found.get(ref.cid)) and len(data) == ref.size_bytes:
                         prepared[index] = replace(granted[index], task=replace(granted[index].task, arguments=data))
         return prepared
 
