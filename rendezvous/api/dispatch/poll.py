@@ -172,7 +172,7 @@ class PollHandler:
             response = self._add_mark(state, poll, await self._add_code_senders(worker, poll, response))
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
-            state.responses[poll.boot] = (poll.n, response)
+            state.responses[poll.boot] = (poll.n, _remove_arguments(response))
             self._metrics.count("swarm_turns_total", way=transport)
             self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - started_at)
             return response
@@ -366,6 +366,15 @@ class PollHandler:
             accepts_failure_reports=True,
             accepts_resources=True,
         )
+
+
+def _remove_arguments(response: PollResponse) -> PollResponse:
+    """Return the response to repeat. The first one may have been lost because it was too large for the link."""
+    if not any(grant.task.arguments for grant in response.grants):
+        return response
+    replace = msgspec.structs.replace
+    grants = tuple(replace(grant, task=replace(grant.task, arguments=None)) for grant in response.grants)
+    return replace(response, grants=grants)
 
 
 def _are_all_completed(outcomes: Sequence[TaskOutcome]) -> bool:

@@ -27,7 +27,7 @@ from swarm.content.calls import name_function
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import MAX_TASK_BYTES, Submission
+from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, Submission
 
 __all__: list[str] = []
 
@@ -36,8 +36,11 @@ _Group = tuple[str, str | None]
 
 #: In base64, they take as much as the largest task.
 MAX_ATTACHED_BYTES: Final = MAX_TASK_BYTES * 3 // 4
-#: At 500 kbit/s, these take 6 s, which a session's timeouts allow.
-MAX_ATTACHED_BYTES_PER_POLL: Final = 256 * 1024
+#: For all arguments in a response. At 500 kbit/s, these take 6 s, which a session's timeouts allow.
+MIN_BUDGET_BYTES: Final = 256 * 1024
+#: A worker gets as many calls as it finished in the last second, so many grants suggest a faster link.
+BUDGET_BYTES_PER_GRANT: Final = MAX_ATTACHED_BYTES // 2
+MAX_BUDGET_BYTES: Final = MAX_POLL_BYTES * 5 // 8
 _MAX_CONCURRENT_DIGESTS: Final = 2
 AWAITS_WORKERS: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
@@ -70,10 +73,10 @@ class CallFamily(PluginFamily):
         self, granted: Sequence[Granted], _versions: Mapping[TaskId, str | None], services: Services, /
     ) -> Sequence[Granted]:
         """Attach small uploaded arguments, which saves the worker a request for each."""
-        if services.inputs is None:
+        if services.inputs is None or any(grant.again for grant in granted):  # the link may have been too slow
             return granted
         wanted: dict[JobId, dict[int, ContentRef]] = defaultdict(dict)
-        free_bytes = MAX_ATTACHED_BYTES_PER_POLL
+        free_bytes = min(max(MIN_BUDGET_BYTES, BUDGET_BYTES_PER_GRANT * len(granted)), MAX_BUDGET_BYTES)
         for index, grant in enumerate(granted):
             match grant.task.spec.get("arguments"):
                 case {"cid": str(cid), "size_bytes": int(size)} if 0 < size <= min(MAX_ATTACHED_BYTES, free_bytes):

@@ -114,9 +114,10 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
             await submit(caller, job, NewTask(kind="fn.m.f", spec=msgspec.to_builtins(call)))
         worker = await api.worker(f"worker-{next(numbers)}")
         hello = msgspec.structs.replace(msgspec.convert(HELLO, Hello), kinds={"fn.m.f": "1"}, labels=labels)
-        tasks = [
-            msgspec.convert(grant["task"], TaskBody) for grant in (await worker.poll(want=3, hello=hello))["grants"]
-        ]
+        poll = worker.build_poll(want=3, hello=hello)
+        first, repeated = [(await worker.post("/v1/turns", poll)).data["grants"] for _ in range(2)]
+        assert [grant["task"].get("arguments") for grant in repeated] == [None] * 3
+        tasks = [msgspec.convert(grant["task"], TaskBody) for grant in first]
         for task, cid in zip(tasks, blocks, strict=True):
             reply = await worker.get(f"/v1/tasks/{task.id}/inputs/{cid}/blocks/{cid}")
             assert (reply.body == blocks[cid]) is (caller is carol)
