@@ -25,11 +25,6 @@ def main(system: str, counts: dict[str, int]) -> None:
 
         with Client(n_workers=CORES, threads_per_worker=1, dashboard_address=None) as client:
             costs.run(lambda *arguments: client.gather(client.map(*arguments, pure=False)), counts)
-    elif system == "dask-submit":
-        from dask.distributed import Client
-
-        with Client(n_workers=CORES, threads_per_worker=1, dashboard_address=None) as client:
-            costs.run(client.get_executor(pure=False).map, counts)
     elif system == "ray-pool":
         import ray
         from ray.util.multiprocessing import Pool

@@ -42,7 +42,6 @@ GROUPING = {
     "joblib": "by duration",
     "ray-pool": "4 per process",
     "dask": "no",
-    "dask-submit": "no",
 }
 #: Ray and Dask probe outside addresses, so they run in a network namespace that has only loopback.
 ISOLATED = ("unshare", "--net", "--map-root-user", "sh", "-ec", 'ip link set lo up; exec "$@"', "sh")
