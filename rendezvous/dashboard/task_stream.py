@@ -19,6 +19,8 @@ MAX_LANES: Final = 8
 #: The narrowest bar, in percent of the chart's width.
 _MIN_WIDTH: Final = 0.2
 _TICKS: Final = 4
+#: A worker usually reports a call within this time.
+_MAX_REPORT_DELAY_S: Final = 1.0
 
 
 @attrs.frozen(kw_only=True)
@@ -89,7 +91,8 @@ def _build_row(
             lane = free_at.index(min(free_at))
         elif lane == len(free_at):
             free_at.append(0.0)
-        start = max(attempt.started_at, min(free_at[lane], attempt.ended_at - attempt.run_s))
+        latest = attempt.ended_at - attempt.run_s
+        start = max(attempt.started_at, latest - _MAX_REPORT_DELAY_S, min(free_at[lane], latest))
         if attempt.ran_s or free_at[lane] <= start:  # otherwise it may only have waited
             free_at[lane] = max(free_at[lane], start + attempt.run_s)
         width = max(_MIN_WIDTH, 100 * attempt.run_s / span_s)

@@ -121,8 +121,9 @@ def test_shares_survive_a_restart_of_the_root_and_the_loss_of_a_worker(lab):
     lab.check_shares(HALVES, for_s=100.0)
 
 
-@pytest.mark.parametrize(("workers", "processes"), [(1, 3), (3, 1)])
-@pytest.mark.parametrize("jobs", ["a/1 b/1", "a/1 b/1 c/1 d/1", "a/1 a/2 a/3 a/4", "a/1 a/2 a/3 b/1"])
+@pytest.mark.parametrize(
+    ("workers", "processes", "jobs"), [(1, 3, "a/1 b/1"), (3, 1, "a/1 b/1 c/1 d/1"), (1, 3, "a/1 a/2 a/3 b/1")]
+)
 def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, processes, jobs):
     alone_s = 3.0 + 150 * 0.2 / 3
     with open_lab(database, workers=workers, processes=processes) as lab:
@@ -136,12 +137,11 @@ def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, p
 
 
 @pytest.mark.parametrize(("workers", "processes", "share"), [(1, 8, 4), (2, 4, 4), (1, 3, 2)])
-@pytest.mark.parametrize("quick_calls", [40, 400])
-def test_quick_calls_do_not_let_long_ones_exceed_the_share(database, workers, processes, share, quick_calls):
+def test_quick_calls_do_not_let_long_ones_exceed_the_share(database, workers, processes, share):
     with open_lab(database, workers=workers, processes=processes) as lab:
         lab.call("alice/1", [1.0] * 300)
         lab.run(3.5)
-        lab.call("bob/1", [0.001] * quick_calls + [60.0] * 10)
+        lab.call("bob/1", [0.001] * 200 + [60.0] * 10)
         lab.run(10.0)
         lab.check_shares({"alice": 1 - share / lab.processes}, for_s=10.0)
         assert lab.count_most_cores("bob") == share

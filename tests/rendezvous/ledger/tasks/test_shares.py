@@ -2,10 +2,12 @@
 
 from msgspec.structs import replace
 
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.workers import Resources
 from tests.rendezvous.ledger.tasks.test_calls import FACTS, submit_calls, world
-from tests.rendezvous.ledger_harness import ALICE, BOB
+from tests.rendezvous.ledger_harness import ALICE, BOB, UNDO_AFTER_0050, World
 
 __all__ = ["world"]
 
@@ -35,3 +37,21 @@ def test_job_without_cores_is_found_behind_many_that_hold_some(world):
     world.now += 1
     submit_calls(world, 1, job="new")
     assert claim(world, offer(1, 1), BOB) == [("new", 1)]
+
+
+def test_migration_counts_the_running_calls(database):
+    world = World(database)
+    for kind in ("fn.one", "fn.two"):
+        submit_calls(world, 2, job="old", kind=kind)
+    claim(world, offer(4, 4))
+    world.close()
+    engine = open_engine(database)
+    with engine.begin() as old:
+        for statement in (*UNDO_AFTER_0050, "UPDATE alembic_version SET version_num = '0050'"):
+            old.exec_driver_sql(statement)
+    migrate(engine)
+    engine.dispose()
+
+    world = World(database)
+    assert [(held.worker, held.cores) for held in world.reader.list_held_cores()] == [(ALICE, 4)]
+    world.close()
