@@ -58,10 +58,12 @@ class Pace:
 
     call_s: float = 0.0
     max_calls: int = 1
+    has_only_failed: bool = False
 
     def record(self, sent: int, ran: int, took_s: float | None) -> None:
         if took_s:
             self.call_s = (took_s / ran + (self.call_s or took_s / ran)) / 2
+        self.has_only_failed = not self.call_s
         self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, self.max_calls + _GROWTH * ran)
 
     def choose_size(self, waiting: float, processes: int, round_trip_s: float) -> int:
@@ -228,6 +230,8 @@ class Scheduler:
         if not first.is_fixed:
             size = pace.choose_size(size, self._place.size, self._place.round_trip_s)
             room_bytes = MAX_INLINE_PART_BYTES * 3 // 4
+            if pace.has_only_failed:  # one more failure then ends a whole chunk
+                size = len(list(itertools.takewhile(lambda call: call.chunk == first.chunk, self._waiting)))
         calls: list[Call] = []
         uploads: set[Part] = set()
         for call in itertools.islice(self._waiting, size):
@@ -289,11 +293,15 @@ class Scheduler:
         except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
             self._retire(group, [])
             self._abandon(calls, exc)
+            self._advance()
             return
         self._retire(group, [call for index, call in enumerate(calls) if index not in finished])
         self._release(finished.values())
+        if result.status is Status.COMPLETED:  # callbacks may be slow, but a failure may make other calls needless
+            self._advance()
         for index, call in finished.items():
             self.deliver(call, outcomes, index)
+        self._advance()
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int) -> None:
         """Finish a call with the output and the outcome at an index of the task that counts."""
@@ -327,7 +335,6 @@ class Scheduler:
             del self._groups[group]
             self._waiting.extendleft(reversed(unfinished))
             group.tasks = []  # a cycle would keep the result in memory
-        self._advance()
 
     def _abandon(self, calls: Sequence[Call], error: Exception) -> None:
         self._release(calls)

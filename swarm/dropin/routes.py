@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import traceback
 from collections.abc import Callable, Collection, Iterator
+from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
 
 import attrs
@@ -110,7 +111,9 @@ class Outcomes:
                 if (raised := _read_raised(self._entries[index])) is None:
                     return True, self._route._unpack(self._entries[index])
                 error = restore_exception(self.result, Report(raised), unpack=self._route._unpack)
-            except (Exception, SystemExit) as exc:  # noqa: BLE001 -- unpickling may raise anything
+            except SystemExit:
+                error = BrokenProcessPool("unpickling the result called sys.exit()")
+            except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
                 error = self._describe_unreadable(exc)
         # The program would not have had such a failure by itself, and it may ignore exceptions.
         if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):

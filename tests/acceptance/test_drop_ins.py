@@ -164,6 +164,12 @@ with concurrent.futures.ProcessPoolExecutor(1) as pool:
     assert [task.status for task in tasks if format_call(task.spec) == "f(50) and 1 more"][-1] == "failed"
 
 
+def test_a_map_that_always_fails_takes_few_tasks(caller):
+    source = "import multiprocessing; multiprocessing.Pool().map(len, range(5000))"
+    assert "TypeError" in caller.run(SWARM, "python", "-c", source).stderr
+    assert len(list_last_tasks(caller)) <= 20
+
+
 def test_a_repeated_value_is_uploaded_once_and_again_if_it_changes(caller):
     source = """
 import concurrent.futures, functools
