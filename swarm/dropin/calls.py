@@ -19,6 +19,8 @@ from swarm.dropin.routes import PickledRoute
 from swarm.functions.definitions import Definition
 from swarm.pool.calls import Draft
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
+from swarm.resuming.records import TaskKey
+from swarm.resuming.runs import Attempt
 
 __all__: list[str] = []
 
@@ -61,6 +63,9 @@ class Context:
     own_modules: tuple[str, ...] | None
     initializer: Draft | None
     max_calls_per_child: int | None
+    #: The digest of everything but the arguments and files on which the results depend.
+    fingerprint: bytes
+    witness: tuple[bytes, int] | None
 
 
 class Receiver:
@@ -148,6 +153,10 @@ class Call:
         is_alone: It is never grouped.
         size_bytes: The memory that its pickles took when it was submitted.
         map_key: The key of its series.
+        key: It is equal for calls that differ only in the files that they see.
+        id: It is the same in a resumed run.
+        position: That of its files in their history.
+        attempts: Its valid tasks in earlier runs, the best first.
     """
 
     context: Context
@@ -161,6 +170,10 @@ class Call:
     is_alone: bool
     size_bytes: int
     map_key: object
+    key: bytes = b""
+    id: int = 0
+    position: int = 0
+    attempts: Sequence[Attempt] = ()
 
     @property
     def is_wanted(self) -> bool:
@@ -180,7 +193,7 @@ def _report_cancellation(on_cancelled: Callable[[], None], future: Future[Any]) 
         on_cancelled()
 
 
-def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None) -> Draft:
+def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None, task: TaskKey = ("", 0)) -> Draft:
     """Return the task for some calls. Without any, it calls the function once, without arguments."""
     positions = {context.function: 0}
     rows = [
@@ -190,7 +203,11 @@ def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None) 
     data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
     sources = [part.source for part in positions]
     args = (sources, data, context.state, context.layers, context.own_modules, route.may_pickle, limit_s)
-    options = {"updates": context.updates} if context.updates else {}
+    options: dict[str, object] = {}
+    if context.updates:
+        options["updates"] = context.updates
+    if context.witness is not None:
+        options["witnessed"] = (*context.witness, *task)
     return Draft(
         definition=context.definition,
         route=route,

@@ -22,16 +22,19 @@ from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.dropin import runner
 from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series, draft_group
+from swarm.dropin.fingerprints import list_dependencies
 from swarm.dropin.groups import Scheduler
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.replay import Replay
 from swarm.dropin.restrictions import NeedsThisMachine
+from swarm.dropin.resuming import Recorder, open_runs
 from swarm.dropin.shared_files import Sender, Version
 from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
-from swarm.files.tracking import Tracker
+from swarm.files.tracking import LOCK, Tracker
 from swarm.functions.definitions import define_plain, name_module
 from swarm.jobs.runner import Run
 from swarm.pool.dispatcher import Dispatcher
@@ -61,7 +64,10 @@ class Core:
             processes = attrs.evolve(processes, initializer=None, initargs=())
         is_local = options.client is None and not get_connections().has_login(dict(os.environ))
         self._processes: Final = processes
-        self._place: Final = (ThisMachine if is_local else OtherMachines)(processes, options)
+        self._recorder: Final = Recorder(open_runs(is_resumed=options.resumes), is_resumed=options.resumes)
+        self._replay: Replay | None = None
+        self._place: Final = (ThisMachine if is_local else OtherMachines)(processes, options, self._recorder.runs)
+        self._tracker: Final = Tracker(self._place.layout) if options.files else None
         self._definition: Final = attrs.evolve(define_plain(runner.run), is_deterministic=options.job.is_spot_checked)
         self._lock: Final = threading.RLock()
         self._chunks: Final = itertools.count()
@@ -74,7 +80,7 @@ class Core:
         self._state_number = 0
         self.refresh()
         self._dispatcher: Final = Dispatcher(self._place, functools.partial(_open_session, self._place))
-        self.scheduler: Final = Scheduler(self._place, self._dispatcher)
+        self.scheduler: Final = Scheduler(self._place, self._dispatcher, self._recorder)
         self._dispatcher.on_poll = self.scheduler.poll
         weakref.finalize(self, close_in_process, os.getpid(), self.scheduler.close_soon).atexit = False
         _jobs[self.scheduler] = is_awaited
@@ -84,7 +90,9 @@ class Core:
         self._state = State(self._place.check, has_options=self._processes.context is not None)  # loky sends none
         self._state_number += 1
         self._layers: list[bytes | InputFile] = []
-        self._unsent = [Layer(self._state.pickle_step(runner.begin, self._place.read_settings()), [], [])]
+        self._settings = self._place.read_settings()
+        self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
+        self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
         self._has_arguments = False
         self._initializer = None
@@ -137,7 +145,9 @@ class Core:
             series.count += len(chunk)
             if series.pickler is not None and not series.is_frozen:
                 series.pickler.forget()
-        self.scheduler.add(calls)
+            if self._recorder.is_resumed and self._replay is None:
+                self._replay = Replay(self._place, self.scheduler, self._recorder, self._get_run())
+        (self._replay or self.scheduler).add(calls)
         for index, error in failures.items():
             receiver.finish(index, False, error)
 
@@ -163,6 +173,8 @@ class Core:
         self, chunk: Sequence[Invocation], receiver: Receiver, series: Series, first_index: int
     ) -> tuple[list[Call], dict[int, Exception]]:
         pickler = series.pickler or self._create_pickler(chunk[0][0], series)
+        if self._recorder.is_resumed and not (series.count and series.is_frozen):
+            self._recorder.runs.local_tasks.begin_submission(starts_map=series.key is not None and not series.count)
         number = next(self._chunks)
         is_fixed = series.has_chunksize or self._processes.max_calls_per_child is not None  # workers count tasks
         is_alone = self._is_metered and not series.has_chunksize
@@ -199,6 +211,7 @@ class Core:
                     series.key,
                 )
             )
+            self._recorder.identify(calls[-1])
         return calls, failures
 
     def _create_pickler(self, function: object, series: Series) -> CallPickler:
@@ -207,12 +220,15 @@ class Core:
         return series.pickler
 
     def _send_files(self, series: Series, arguments: object) -> None:
-        if not (isinstance(self._place, OtherMachines) and self._place.layout.shared):
+        if self._tracker is None:
             return
-        if self._sender is None:
+        if self._sender is None and isinstance(self._place, OtherMachines):
             self.count_processes()  # nothing is sent without both consents
-            self._sender = Sender(Tracker(self._place.layout), self._get_run())
-        version = self._sender.send(series.key, arguments)
+            self._sender = Sender(self._tracker, self._get_run())
+        with LOCK:
+            changed = self._tracker.find_changes(series.key, arguments)
+            self._recorder.observe_files(self._tracker, changed)
+            version = Version() if self._sender is None else self._sender.send(changed)
         if version != self._files:
             self._files = version
             self._contexts.clear()
@@ -222,10 +238,22 @@ class Core:
         if self._measure != self._state.measure():
             self._contexts.clear()
             self._send_state(name_function(function))
+            self._fingerprint = self._define(name_function(function))
             self._measure = self._state.measure()
         if part not in self._contexts:
             self._contexts[part] = self._create_context(function, part, tuple(sorted(self._state.own_modules)))
         return self._contexts[part]
+
+    def _define(self, name: str) -> bytes:
+        state = self._state
+        if self._initializer is not None:
+            state.add_fingerprint("the initializer", self._initializer.fingerprint)
+        elif self._processes.initializer is not None and "the initializer" not in state.fingerprints:
+            state.digest_value("the initializer", (self._processes.initializer, self._processes.initargs))
+        if self._place.is_fork:
+            state.digest_globals()
+        self._place.find_route(name, state, self._get_run())  # this completes the bundle
+        return self._recorder.define(name, list_dependencies(state, self._place, self._settings))
 
     def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
         initializer = None
@@ -237,6 +265,8 @@ class Core:
             definition=self._definition,
             route=self._place.find_route(name_function(function), self._state, self._get_run(), self._files.snapshot),
             function=part,
+            fingerprint=self._fingerprint + part.fingerprint,
+            witness=self._place.witness,
             state=self._state_number,
             layers=tuple(self._layers),
             updates=self._files.updates,

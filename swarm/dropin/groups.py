@@ -23,7 +23,9 @@ from swarm.dropin.calls import Call, draft_group
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.resuming import Recorder
 from swarm.dropin.routes import Outcomes, SentPickledRoute
+from swarm.dropin.shared_files import Author
 from swarm.dropin.stragglers import Stragglers
 from swarm.errors import SwarmError
 from swarm.jobs.runner import Run
@@ -32,6 +34,7 @@ from swarm.pool.calls import PendingCall
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import get_connections
+from swarm.resuming.records import TaskKey
 
 __all__: list[str] = []
 
@@ -108,7 +111,9 @@ class Scheduler:
         held_bytes: The memory that the calls' pickles take.
     """
 
-    def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher) -> None:
+    def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher, recorder: Recorder) -> None:
+        self._recorder: Final = recorder
+        self._reserved = 0
         self.held_bytes = 0
         self._added = 0
         self._finished = 0
@@ -120,11 +125,21 @@ class Scheduler:
         self._groups: Final[dict[Group, None]] = {}
         self._paces: Final[dict[str, Pace]] = collections.defaultdict(Pace)
         self._is_closed = False
-        self._is_terminated = False
+        self.is_terminated = False
 
-    def add(self, calls: Sequence[Call]) -> None:
+    def reserve(self, count: int) -> None:
+        """Keep the job open for calls that may be added later. A negative count gives that up."""
         with self._lock:
-            self._dispatcher.check_open()
+            if count > 0:
+                self._dispatcher.check_open()
+            self._reserved += count
+
+    def add(self, calls: Sequence[Call], *, is_reserved: bool = False) -> None:
+        with self._lock:
+            if is_reserved:
+                self._reserved -= len(calls)
+            else:
+                self._dispatcher.check_open()
             self._waiting.extend(calls)
             self._added += len(calls)
             self.held_bytes += sum(call.size_bytes for call in calls)
@@ -161,7 +176,7 @@ class Scheduler:
     def terminate(self) -> None:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
         with self._lock:
-            self._is_terminated = True
+            self.is_terminated = True
             is_unfinished = bool(self._groups or self._waiting)
         if is_unfinished:
             self._dispatcher.abort()
@@ -195,7 +210,7 @@ class Scheduler:
         endings: list[Callable[[], None]] = []
         with self._lock:
             while self._waiting:
-                if self._is_terminated or not self._waiting[0].is_wanted:
+                if self.is_terminated or not self._waiting[0].is_wanted:
                     endings.append(functools.partial(self._abandon, [self._waiting.popleft()], CancelledError()))
                 elif self._has_room():
                     group = self._take_group()
@@ -206,7 +221,7 @@ class Scheduler:
                         endings.append(functools.partial(self._abandon, group.calls, exc))
                 else:
                     break
-            if self._is_closed and not self._groups:
+            if self._is_closed and not self._groups and not self._reserved:
                 self._dispatcher.close()
         for end in endings:
             end()
@@ -250,13 +265,15 @@ class Scheduler:
         return group
 
     def _send(self, group: Group, avoids: tuple[str, ...] = ()) -> None:
-        draft = draft_group(group.calls[0].context, group.calls, group.limit_s)
+        key = (self._dispatcher.connected.result().run.job, next(self._numbers))
+        self._recorder.record_sent(key, group.calls)
+        draft = draft_group(group.calls[0].context, group.calls, group.limit_s, key)
         if group.tasks:
             draft.route = attrs.evolve(draft.route, labels=(*draft.route.labels, ISOLATED_LABEL))
             draft.avoids = avoids
-        task = PendingCall(next(self._numbers), draft.definition, draft.route, draft, _TaskFuture(group))
+        task = PendingCall(key[1], draft.definition, draft.route, draft, _TaskFuture(group))
         task.on_stored = functools.partial(self._record_task, group)
-        task.future.add_done_callback(functools.partial(self._finish_task, group))
+        task.future.add_done_callback(functools.partial(self._finish_task, group, key))
         group.tasks.append(task)
         self._dispatcher.add(task, wait_s=0)
 
@@ -281,13 +298,14 @@ class Scheduler:
                 self._dispatcher.cancel(task)
         return True
 
-    def _finish_task(self, group: Group, future: Future[Result]) -> None:
+    def _finish_task(self, group: Group, key: TaskKey, future: Future[Result]) -> None:
         if not self._decide(group, future):
             return
         calls = group.calls
         try:
             result = future.result()
             self._record_task(group, result.task)
+            self._recorder.record_delivered(key)
             outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
             finished = self._review(group, outcomes)
         except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
@@ -303,9 +321,9 @@ class Scheduler:
             self.deliver(call, outcomes, index)
         self._advance()
 
-    def deliver(self, call: Call, outcomes: Outcomes, index: int) -> None:
+    def deliver(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> None:
         """Finish a call with the output and the outcome at an index of the task that counts."""
-        is_success, value = outcomes.read(index, call.map_key)
+        is_success, value = outcomes.read(index, Author(self._recorder.runs.history, call.id, call.map_key, is_reused))
         call.receiver.finish(call.index, is_success, value)
 
     def _review(self, group: Group, outcomes: Outcomes) -> dict[int, Call]:

@@ -30,6 +30,7 @@ class Options:
     variables: tuple[str, ...]
     trusts_results: bool
     files: tuple[str, ...] = ()
+    resumes: bool = False
 
 
 def parse_options(**options: Any) -> Options:
@@ -50,6 +51,7 @@ def _parse(
     env: Iterable[str] = (),
     trust_results: bool = False,
     files: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
+    resume: bool = False,
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -64,4 +66,4 @@ def _parse(
         settle=settle,
     )
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
-    return Options(job, client, variables, trust_results, paths)
+    return Options(job, client, variables, trust_results, paths, resume)

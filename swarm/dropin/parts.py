@@ -11,7 +11,7 @@ import attrs
 from cachetools import LRUCache
 
 from swarm.content.call_values import SCALAR_TYPES, InputFile
-from swarm.dropin.pickling import Pickled, is_definition
+from swarm.dropin.pickling import Pickled, is_definition, remove_volatile
 from swarm.dropin.state import State
 
 __all__: list[str] = []
@@ -31,7 +31,8 @@ MAX_PARTS: Final = 64
 class Part:
     """A pickle, or its upload."""
 
-    digest: bytes
+    #: A digest that is the same in every run.
+    fingerprint: bytes
     source: bytes | InputFile
     is_used: bool = False
 
@@ -56,7 +57,8 @@ class Parts:
         digest = hashlib.sha256(data).digest()
         if (part := self._known.get(digest)) is None:
             check(data)
-            part = self._known[digest] = Part(digest, data)
+            stable = remove_volatile(data)
+            part = self._known[digest] = Part(digest if stable is data else hashlib.sha256(stable).digest(), data)
         elif MIN_PART_BYTES <= len(data) <= _MAX_KNOWN_BYTES:
             self._recent[sample] = data, part
         return part

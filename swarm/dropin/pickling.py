@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import importlib
 import importlib.util
 import io
@@ -15,21 +16,26 @@ import os
 import pickle
 import pkgutil
 import random
+import re
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType
-from typing import Any, Final
+from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple
 
 __all__: list[str] = []
 
 MAIN: Final = "__main__"
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 _CACHED_FUNCTION: Final = type(functools.cache(len))
-#: The position of the file name among the arguments of ``CodeType``.
+#: The positions of the file name and the first line among the arguments of ``CodeType``.
 _FILENAME_INDEX: Final = 10
+_FIRST_LINE_INDEX: Final = 13
+#: It precedes 32 characters that may differ between runs without changing a result: a line number, or a class's ID.
+_VOLATILE: Final = "swarm-volatile:"
+_VOLATILE_BYTES: Final = _VOLATILE.encode()
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
     type(threading.Lock()): threading.Lock,
@@ -45,10 +51,34 @@ def _load_cloudpickle() -> Any:
         raise ModuleNotFoundError("No module named 'cloudpickle'", name="cloudpickle")
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
+    vars(module)["uuid"] = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=_VOLATILE + os.urandom(16).hex()))
     return module
 
 
 _Base: Any = _load_cloudpickle().Pickler
+
+
+class _Line(NamedTuple):
+    number: int
+
+
+def _read_line(text: str) -> int:
+    return int(text.removeprefix(_VOLATILE))
+
+
+def remove_volatile(data: bytes) -> bytes:
+    """Return the part of a pickle that is the same in every run."""
+    return re.sub(_VOLATILE_BYTES + rb"[0-9a-f]{32}", b"", data) if _VOLATILE_BYTES in data else data
+
+
+class Digester:
+    """A file that keeps only the digest of a pickle."""
+
+    def __init__(self) -> None:
+        self.hash: Final = hashlib.sha256()
+
+    def write(self, data: Any) -> None:
+        self.hash.update(remove_volatile(data) if type(data) is bytes else pickle.PickleBuffer(data).raw())
 
 
 class Pickler(_Base):  # type: ignore[misc]
@@ -57,14 +87,17 @@ class Pickler(_Base):  # type: ignore[misc]
     Args:
         known: The globals of the main module that the receiver has. Their functions and classes are sent by name.
         inspect: Called with each object that is not a built-in scalar or container.
+        file: Gets the pickles, which are then not returned.
     """
 
-    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
+    def __init__(
+        self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: Digester | None = None
+    ) -> None:
         self._buffer: Final = io.BytesIO()
         self._known: Final = known
         self._inspect: Final = inspect
         self._cells: Final[dict[int, list[CellType]]] = {}
-        super().__init__(self._buffer, pickle.HIGHEST_PROTOCOL)
+        super().__init__(file or self._buffer, pickle.HIGHEST_PROTOCOL)
 
     def dumps(self, value: object) -> bytes:
         self.dump(value)
@@ -74,6 +107,8 @@ class Pickler(_Base):  # type: ignore[misc]
         return data
 
     def reducer_override(self, value: Any) -> Any:
+        if type(value) is _Line:
+            return _read_line, (f"{_VOLATILE}{value.number:032}",)
         if self._inspect is not None:
             self._inspect(value)
         kind = type(value)
@@ -97,11 +132,16 @@ class Pickler(_Base):  # type: ignore[misc]
         """Reduce a value, and keep the names that cloudpickle drops."""
         if type(value) is CodeType:
             build, args = self.dispatch_table[CodeType](value)
-            return build, (*args[:_FILENAME_INDEX], value.co_filename, *args[_FILENAME_INDEX + 1 :])
+            args = list(args)
+            args[_FILENAME_INDEX] = value.co_filename
+            args[_FIRST_LINE_INDEX] = _Line(value.co_firstlineno)
+            return build, tuple(args)
         reduced = super().reducer_override(value)
         match reduced:
             case (_, _, (dict(attributes), _), *_) if issubclass(type(value), type):
                 attributes["__qualname__"] = value.__qualname__
+                attributes.pop("__firstlineno__", None)
+                attributes.pop("__slotnames__", None)  # copyreg adds it when it first pickles an instance
         return reduced
 
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import functools
 import math
 import os
-import random
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -40,6 +39,8 @@ from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
 from swarm.process.platform import count_cores
+from swarm.resuming.runs import STARTED_NS, Runs
+from swarm.resuming.witness import run_witnessed
 from swarm.wire import MAX_REQUIRED_LABELS
 from swarm.wire.workers import KindSupport
 
@@ -49,8 +50,6 @@ RUNNER: Final = Location(runner.__name__, runner.run.__name__)
 #: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
 INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
-_SEED: Final = os.environ.get("PYTHONHASHSEED", "")
-_HASH_SEED: Final = int(_SEED) if _SEED.isdecimal() else random.SystemRandom().randrange(1, 2**32)
 
 
 class OtherMachines(SharedSwarm):
@@ -59,17 +58,19 @@ class OtherMachines(SharedSwarm):
     Attributes:
         is_fork: The processes already have the program's globals, and have run its initializer.
         may_pickle: Results are unpickled.
+        witness: The arguments of ``get_witness``, if the processes must record what their calls do.
         size: The number of calls that can run at once, or 0 until that is known.
         round_trip_s: The time of the quickest request to the root.
         stragglers: None if calls are never copied.
     """
 
     is_fork = False
+    witness = None
     size = 0
     round_trip_s = math.inf
     is_drop_in = True
 
-    def __init__(self, processes: Processes, options: Options) -> None:
+    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
         super().__init__(processes, options.client, os.environ)
         count = processes.max_workers
         self.max_running = 1 if count == 1 else None
@@ -78,6 +79,7 @@ class OtherMachines(SharedSwarm):
         may_copy = count != 1 and not options.job.reward_wei and len(options.job.labels) + 3 <= MAX_REQUIRED_LABELS
         self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
+        self.hash_seed: Final = runs.hash_seed
         self.layout: Final = build_layout(options.files)
         self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if options.files else (_PYTHON_LABEL,)
         self._variables: Final = options.variables
@@ -179,7 +181,7 @@ class OtherMachines(SharedSwarm):
                 location=RUNNER,
                 python=OWN_PYTHON,
                 needs_python=True,
-                hash_seed=_HASH_SEED,
+                hash_seed=self.hash_seed,
                 snapshot=snapshot,
             ),
             labels=self._labels,
@@ -191,6 +193,11 @@ class OtherMachines(SharedSwarm):
             own_modules=state.own_modules,
             may_pickle=self.may_pickle,
         )
+
+    def list_sent_code(self) -> Iterable[Path]:
+        """Return the bundle's files, any of which a call could import. The main module may be in a package."""
+        files = set() if self._code is None else set(self._code[0].files.values())
+        return files - {Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()}
 
     def poll(self) -> None:
         if self._relay is not None:
@@ -215,7 +222,7 @@ class ThisMachine(LocalSwarm):
     is_drop_in = True
     stragglers = None
 
-    def __init__(self, processes: Processes, options: Options) -> None:
+    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
         if options.job.reward_wei:
             raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
         super().__init__(processes, options.job.labels, os.environ)
@@ -223,9 +230,14 @@ class ThisMachine(LocalSwarm):
         self.size: Final = self._size
         self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
         self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
-        initializer = None
-        if processes.initializer is not None:
-            initializer = functools.partial(run_initializer, processes.initializer, processes.initargs)
+        self.hash_seed: Final = runs.hash_seed
+        self.layout: Final = build_layout(options.files)
+        self.witness: Final = None if runs.journal.path is None else (bytes(runs.journal.path), STARTED_NS)
+        initializer = processes.initializer
+        if initializer is not None:
+            if self.witness is not None:
+                initializer = functools.partial(run_witnessed, *self.witness, initializer)
+            initializer = functools.partial(run_initializer, initializer, processes.initargs)
         context = processes.context if self.is_fork else None
         self._starter = Starter(context, initializer, self._size, math.inf, INTERPRETER_VARIABLES)
         self._local: Final = LocalCall(starter=self._starter.address, location=RUNNER)
@@ -242,6 +254,9 @@ class ThisMachine(LocalSwarm):
 
     def announce(self, layer: Layer, state: State) -> None:
         pass
+
+    def list_sent_code(self) -> Iterable[Path]:
+        return ()
 
     def wait_for_processes(self, _run: Run) -> int:
         return self._size

@@ -18,7 +18,7 @@ from swarm.dropin.errors import restore_exception
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.results import unpack_result
-from swarm.dropin.shared_files import Returned, find_changes
+from swarm.dropin.shared_files import Author, Returned, find_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
@@ -94,14 +94,14 @@ class Outcomes:
         if isinstance(route, SentPickledRoute) and route.shared and (changes := find_changes(result)):
             self._files = Returned(route.relay.client, result.task, changes, route.shared)
 
-    def read(self, index: int, map_key: object) -> tuple[bool, Any]:
+    def read(self, index: int, author: Author) -> tuple[bool, Any]:
         """Write a call's output and files. Return whether it has succeeded, and its value or exception."""
         if self._output is not None:
             self._output.write(index)
         error = self._error
         if self._files is not None:
             try:
-                self._files.apply(index, self._route.name, map_key)
+                self._files.apply(index, self._route.name, author)
             except SwarmError as exc:
                 exc.__context__ = error
                 exc.__suppress_context__ = False
@@ -121,6 +121,9 @@ class Outcomes:
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
             NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
         return False, error
+
+    def has_value(self, index: int) -> bool:
+        return index < len(self._entries) and _read_raised(self._entries[index]) is None
 
     def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:
         """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""

@@ -32,6 +32,7 @@ from swarm.dropin.settings import apply_settings, apply_warning_filters
 from swarm.errors import ConfigurationError
 from swarm.functions.guest import get_view
 from swarm.process.platform import open_write_counter
+from swarm.resuming.witness import get_witness
 
 __all__: list[str] = []
 
@@ -178,6 +179,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     may_pickle: bool,
     limit_s: float | None,
     updates: Sequence[Source] = (),
+    witnessed: tuple[bytes, int, str, int] | None = None,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
 
@@ -192,6 +194,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         may_pickle: The caller unpickles results.
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
         updates: The changes to the shared files since their snapshot.
+        witnessed: On the local swarm, the arguments of ``get_witness``, and the task's job and number.
     """
     _process.has_run = True
     if view := get_view():
@@ -199,14 +202,14 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     if _process.loader.number != state:
         _process.loader = _Loader(state)
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
-    with open_write_counter() as count_written:
+    with open_write_counter() as count_written, _watch(witnessed, is_initializer=own_modules is None) as watch_call:
         group = _Group(parts, limit_s, count_written)
         for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
             if index and not group.prepare_next():
                 break
             try:
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
-                with _record_changes(None if own_modules is None else index), (scope or contextlib.nullcontext)():
+                with watch_call(index, (args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
                 group.results.append(None if own_modules is None else pack(value))
             except BaseException as exc:
@@ -219,9 +222,21 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     return group.results
 
 
-def _record_changes(index: int | None) -> contextlib.AbstractContextManager[None]:
+@contextlib.contextmanager
+def _watch(
+    witnessed: tuple[bytes, int, str, int] | None, *, is_initializer: bool
+) -> Iterator[Callable[[int, object], contextlib.AbstractContextManager[None]]]:
+    """Yield a function that takes a call's index and arguments, and returns a context that records its effects."""
     view = get_view()
-    return view.record_changes(index) if view is not None and view.layout.shared else contextlib.nullcontext()
+    if witnessed is not None:
+        journal, started_ns, job, number = witnessed
+        witness = get_witness(journal, started_ns)
+        with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
+            yield witness.watch_call
+    elif view is not None and view.layout.shared:
+        yield lambda index, _: view.record_changes(None if is_initializer else index)
+    else:
+        yield lambda *_: contextlib.nullcontext()
 
 
 def is_child() -> bool:

@@ -27,13 +27,14 @@ from swarm.errors import ConfigurationError, MalformedInput, SwarmError
 from swarm.files.changes import Changes, Conflict
 from swarm.files.listing import DIRECTORY, Stamp
 from swarm.files.snapshot import Snapshot, check_content
-from swarm.files.tracking import LOCK, Tracker, attribute_writes
+from swarm.files.tracking import Tracker, attribute_writes
 from swarm.files.writing import KeptFiles
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line, is_terminal
 from swarm.jobs.runner import Run
 from swarm.model import TaskId
+from swarm.resuming.history import History
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -61,6 +62,15 @@ class Version(NamedTuple):
     updates: tuple[bytes | InputFile, ...] = ()
 
 
+class Author(NamedTuple):
+    """The call that has made some changes."""
+
+    history: History
+    call: int
+    map_key: object = None
+    is_reused: bool = False
+
+
 class _Update(NamedTuple):
     paths: frozenset[str]
     size_bytes: int
@@ -76,17 +86,15 @@ class Sender:
         self._version: Version | None = None
         self._updates: list[_Update] = []
 
-    def send(self, map_key: object, arguments: object) -> Version:
-        """Return the version for a call, after sending what has changed. See ``Tracker.find_changes``."""
-        with LOCK:
-            changed = self._tracker.find_changes(map_key, arguments)
-            if self._version is not None and not changed:
-                return self._version
-            snapshot = None if self._version is None else self._version.snapshot
-            self._version = None  # after an error, everything is sent again
-            if snapshot is None or not self._add_update(frozenset(changed)):
-                self._updates = []
-                snapshot = self._send_snapshot()
+    def send(self, changed: Collection[str]) -> Version:
+        """Send the changes that the tracker has found, and return the new version."""
+        if self._version is not None and not changed:
+            return self._version
+        snapshot = None if self._version is None else self._version.snapshot
+        self._version = None  # after an error, everything is sent again
+        if snapshot is None or not self._add_update(frozenset(changed)):
+            self._updates = []
+            snapshot = self._send_snapshot()
         self._version = Version(snapshot, tuple(update.source for update in self._updates))
         return self._version
 
@@ -180,14 +188,14 @@ class Returned:
         except (SwarmError, OSError) as exc:
             self._problem = str(exc)
 
-    def apply(self, index: int, function: str, map_key: object) -> None:
+    def apply(self, index: int, function: str, author: Author) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""
         try:
             if self._problem is not None:
                 raise SwarmError(self._problem)
             for number in (0, index + 1):
                 if changes := self._changes.pop(number, None):
-                    self._apply(changes, map_key)
+                    self._apply(changes, author)
         except Conflict as exc:
             raise SwarmError(
                 f"{function}() changed {exc}, but so has another call or the program since its submission",
@@ -211,10 +219,13 @@ class Returned:
         for change in read_archive(self._archive, MAX_CHANGES):
             self._changes[change.entry.call].append(change)
 
-    def _apply(self, stored: Sequence[Stored], map_key: object) -> None:
-        with attribute_writes(map_key, [change.entry.path for change in stored]):
+    def _apply(self, stored: Sequence[Stored], author: Author) -> None:
+        with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             changes = Changes(stored, self._shared, _kept)
-            changes.apply()
+            if not (author.is_reused and author.history.has_applied(author.call)):
+                changes.check(with_appends=not author.is_reused)  # reused appends arrive in another order
+            with author.history.record_changes(author.call, changes.allowed) as needed:
+                changes.apply(needed)
             if changes.refused and len(_refused) < _MAX_LISTED:
                 NOTICES.add(_list_reasons("A call's changes to these files were set aside:", changes.refused))
             _refused.update(changes.refused)

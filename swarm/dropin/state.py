@@ -12,8 +12,10 @@ import contextlib
 import dis
 import enum
 import functools
+import hashlib
 import importlib.util
 import io
+import os
 import re
 import sys
 import threading
@@ -26,7 +28,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin import library_options, runner
-from swarm.dropin.pickling import MAIN, Pickled, Pickler, find_main_name, is_definition
+from swarm.dropin.pickling import MAIN, Digester, Pickled, Pickler, find_main_name, is_definition, remove_volatile
 from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
@@ -71,12 +73,14 @@ class State:
         modules: The modules that a process needs for the pickles so far.
         own_modules: Those of them that belong to the program.
         names: The names that occur in the program's code among them.
+        fingerprints: The digest of each value that they use, by its description.
     """
 
     def __init__(self, check: Callable[[bytes, str], None], *, has_options: bool = True) -> None:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
+        self.fingerprints: Final[dict[str, bytes]] = {}
         self._check: Final = check
         self._namespaces: Final = {name: dict(vars(sys.modules[name])) for name in list(sys.modules) if _is_own(name)}
         self._options: Final = library_options.read_options() if has_options else {}
@@ -131,23 +135,53 @@ class State:
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(b"".join(steps), sorted(sent), sorted(map(str, failures))) if steps else None
 
+    def digest_globals(self) -> None:
+        """Update ``fingerprints`` for a fork, which needs no layers."""
+        while self._pending or not self._is_complete:
+            if self._pending:
+                key, value = self._pending.popleft()
+                self.digest_value(_describe(key, value), value, self._list_known(key))
+            else:
+                list(self._follow_attributes())
+        list(self._pickle_options())
+
+    def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> None:
+        """Add a fingerprint without keeping the pickle. A value that cannot be pickled is never the same."""
+        digester = Digester()
+        try:
+            Pickler(known or self._namespaces[MAIN], self._inspect, digester).dump(value)
+        except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+            digester.write(os.urandom(16))
+        self.fingerprints[description] = digester.hash.digest()
+
+    def list_loaded(self) -> set[str]:
+        """Return the program's loaded modules, apart from the main one."""
+        return self._namespaces.keys() - {MAIN}
+
+    def add_fingerprint(self, description: str, data: bytes) -> None:
+        self.fingerprints[description] = hashlib.sha256(remove_volatile(data)).digest()
+
+    def _list_known(self, key: Global) -> Mapping[str, object]:
+        if key.module == MAIN:
+            return collections.ChainMap({key.name: None}, self._namespaces[MAIN])
+        return self._namespaces[MAIN]
+
     def _pickle_options(self) -> Iterator[bytes]:
         """Yield a step for each library when calls first use it, so that it cannot undo an initializer's work."""
         for library in library_options.list_used(self._options, self.modules):
+            self.add_fingerprint(f"an option of {library}", ascii(self._options[library]).encode())
             yield self.pickle_step(library_options.apply_options, library, self._options.pop(library))
 
     def _try_pickling(self, key: Global, value: object) -> bool:
         """Pickle a global by itself, to check it and to find what it uses."""
-        known: Mapping[str, object] = self._namespaces[MAIN]
-        if key.module == MAIN:
-            known = collections.ChainMap({key.name: None}, self._namespaces[MAIN])
         try:
-            data = Pickler(known, self._inspect).dumps(value)
+            data = Pickler(self._list_known(key), self._inspect).dumps(value)
         except NeedsThisMachine as exc:
             raise NeedsThisMachine(f"{exc} ({key})") from None
         except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
             return False
         self._check(data, f"the global {key}")
+        self.add_fingerprint(_describe(key, value), data)
         return True
 
     def _pickle_failures(self, failures: Mapping[Global, object]) -> Iterator[bytes]:
@@ -158,6 +192,7 @@ class State:
             self._unpicklable.update(in_main)
             step = self.pickle_step(runner.run_script, code)
             self._check(step, "the script")
+            self.add_fingerprint("the start of the script", step)
             yield step
         for key, value in failures.items():
             yield self.pickle_step(runner.check_global, *key, type(value).__qualname__)
@@ -319,6 +354,10 @@ def _check_class_hooks(kind: type) -> None:
     for hook in (*hooks, type(kind).__new__, type(kind).__init__):
         if _is_own(getattr(hook, "__module__", None) or ""):
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
+
+
+def _describe(key: Global, value: object) -> str:
+    return f"the global {key}" if _is_data(value) else f"the code of {key}"
 
 
 def _is_data(value: object) -> bool:

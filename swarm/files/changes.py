@@ -46,6 +46,7 @@ class Changes:
     """The changes of one call.
 
     Attributes:
+        allowed: Those that a worker may make.
         refused: The reason for each path that was not changed.
         repeated_headers: The files that several calls have created by appending, each with the same first line.
 
@@ -66,22 +67,21 @@ class Changes:
                 raise MalformedInput(f"{path!r:.200} is not shared")
             if reason := check_returned(path, root) or _check_kind(change):
                 self.refused[path] = reason
-        self._allowed: Final = [change for change in changes if change.entry.path not in self.refused]
-        self._deleted: Final = {one.entry.path for one in self._allowed if one.entry.action is Action.DELETE}
+        self.allowed: Final = [change for change in changes if change.entry.path not in self.refused]
+        self._deleted: Final = {one.entry.path for one in self.allowed if one.entry.action is Action.DELETE}
 
-    def apply(self) -> None:
-        """Apply the allowed changes, and set the others aside.
+    def check(self, *, with_appends: bool = True) -> None:
+        """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
+        for change in self.allowed:
+            if (with_appends or change.entry.action is not Action.APPEND) and self._has_conflict(change):
+                self._set_aside(self._all)
+                raise Conflict(escape_line(show_path(Path(change.entry.path))))
 
-        Raises:
-            Conflict: All of the changes were set aside.
-            OSError: The disk is full, or a path cannot be written.
-        """
-        if conflict := next(filter(self._has_conflict, self._allowed), None):
-            self._set_aside(self._all)
-            raise Conflict(escape_line(show_path(Path(conflict.entry.path))))
+    def apply(self, needed: Sequence[Stored]) -> None:
+        """Apply some of the allowed changes, and set the refused ones aside, or raise ``OSError``."""
         self._set_aside([change for change in self._all if change.entry.path in self.refused])
         with contextlib.ExitStack() as cleanup:
-            staged = [self._stage(one, cleanup) for one in self._allowed if one.entry.action in _WITH_CONTENT]
+            staged = [self._stage(one, cleanup) for one in needed if one.entry.action in _WITH_CONTENT]
             for path in filter(os.path.isfile, self._deleted):
                 self._kept.keep_replaced(path)
             append_all((one.source, one.path) for one in staged if one.is_appended)  # only this needs further space
@@ -89,10 +89,10 @@ class Changes:
 
     def _commit(self, files: Sequence[_Staged]) -> None:
         """Rename and delete. A moved file's old name goes last, unless it is in the way."""
-        reused = self._deleted & {one.entry.path for one in self._allowed if one.entry.action is not Action.DELETE}
+        reused = self._deleted & {one.entry.path for one in self.allowed if one.entry.action is not Action.DELETE}
         early = {path for path in self._deleted if find_root(path, reused)}
         self._delete(early)
-        for change in self._allowed:
+        for change in self.allowed:
             if change.entry.action is Action.DIRECTORY:
                 os.makedirs(change.entry.path, exist_ok=True)
         for file in files:

@@ -9,19 +9,17 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-import itertools
 import math
 import os
 import sys
 import threading
 import time
 import weakref
-from collections.abc import Collection, Iterator
-from pathlib import PurePath
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
-from swarm.content.file_archive import MAX_PATH_BYTES
 from swarm.content.layout import Layout, find_root
+from swarm.files.arguments import iter_paths
 from swarm.files.listing import DIRECTORY, Listing, Stamp
 
 __all__: list[str] = []
@@ -30,7 +28,6 @@ __all__: list[str] = []
 _MAX_PAUSE_S: Final = 0.1
 #: The files that were opened last may still be open, so they are checked for every call.
 _RECENT_FILES: Final = 4
-_MAX_ARGUMENTS: Final = 100
 #: The audit events that change files, and the number of their first arguments that are paths.
 _WRITES: Final = {"open": 1, "os.mkdir": 1, "os.remove": 1, "os.rename": 2, "os.truncate": 1, "sqlite3.connect": 1}
 #: After these, any file may have changed.
@@ -49,6 +46,8 @@ class Tracker:
         self.layout: Final = layout
         self.stamps: dict[str, Stamp] = {}
         self.withheld: dict[str, str] = {}
+        #: Gets each shared path that the program is about to write.
+        self.on_write: Callable[[str], None] = lambda _: None
         self._written: Final[set[str]] = set()
         self._recent: Final[collections.deque[str]] = collections.deque(maxlen=_RECENT_FILES)
         #: The paths that the calls of each map have changed.
@@ -75,7 +74,7 @@ class Tracker:
             self._maps.add(map_key)
             self._needs_listing = True
         changed: set[str] = set()
-        for path in {*written, *self._recent.copy(), *map(self.layout.resolve, _iter_paths(arguments))}:
+        for path in {*written, *self._recent.copy(), *map(self.layout.resolve, iter_paths(arguments))}:
             changed |= self._check(path)
         if self._needs_listing:
             changed |= self.list_all()
@@ -91,6 +90,8 @@ class Tracker:
         if find_root(path, self.layout.shared):
             self._written.add(path)
             self._recent.append(path)
+            with LOCK:
+                self.on_write(path)
 
     def note_returned(self, map_key: object, paths: Collection[str]) -> None:
         self._returned.setdefault(map_key, set()).update(paths)
@@ -161,15 +162,5 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
                 tracker.note_write(file)
 
 
-def _iter_paths(arguments: object) -> Iterator[str]:
-    """Yield the paths and strings among the first values of a call's arguments."""
-    values: list[Any] = [arguments]
-    for value in values:
-        kind = type(value)
-        if issubclass(kind, str | PurePath):
-            text = str(value)
-            if len(text) < MAX_PATH_BYTES and text.isprintable():
-                yield text
-        elif issubclass(kind, list | tuple | dict):
-            members = value.values() if issubclass(kind, dict) else value
-            values.extend(itertools.islice(members, _MAX_ARGUMENTS - len(values)))
+os.register_at_fork(after_in_child=_trackers.clear)
+os.register_at_fork(after_in_child=LOCK._at_fork_reinit)  # type: ignore[attr-defined]

@@ -17,6 +17,7 @@ import psutil
 
 from swarm.dropin.options import parse_options
 from swarm.launcher.runtime import find_python, prepare_runtime
+from swarm.resuming.journal import read_hash_seed
 
 __all__: list[str] = []
 
@@ -35,7 +36,8 @@ def launch_program(
     variables = dict(os.environ, SWARM_LAUNCH=json.dumps(launch))
     variables["PYTHONPATH"] = os.pathsep.join(filter(None, (str(Path(__file__).with_name("startup")), python_path)))
     if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
-        variables["PYTHONHASHSEED"] = str(secrets.randbelow(2**32 - 1) + 1)
+        seed = read_hash_seed(os.getcwd(), arguments) if parsed.resumes else None
+        variables["PYTHONHASHSEED"] = str(secrets.randbelow(2**32 - 1) + 1 if seed is None else seed)
     os.execve(python, [python, *arguments], variables)  # noqa: S606 -- the user's own command
 
 

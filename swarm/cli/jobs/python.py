@@ -22,6 +22,7 @@ __all__: list[str] = []
     examples=[
         ("run a script", "swarm python analysis.py --scale 10"),
         ("let its calls use two directories", "swarm python --files data --files results convert.py"),
+        ("continue after a crash", "swarm python --resume analysis.py --scale 10"),
         ("run a module, and accept fitted models as results", "swarm python --trust-results -m lab.train"),
     ],
 )
@@ -29,6 +30,7 @@ __all__: list[str] = []
 @click.option(
     "--files", multiple=True, metavar="PATH", help="Let calls read and write this directory or file. Repeatable."
 )
+@click.option("--resume", is_flag=True, help="Reuse the previous run's results, where code and data are unchanged.")
 @click.option("--dry-run", is_flag=True, help="List the code and files that would be sent. The program does not run.")
 @click.option("--env", multiple=True, metavar="NAME", help="Send this environment variable, even a secret. Repeatable.")
 @click.option(

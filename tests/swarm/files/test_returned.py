@@ -15,6 +15,7 @@ from swarm.content.manifest import Relayed
 from swarm.dropin import shared_files
 from swarm.errors import SwarmError
 from swarm.files.writing import KEPT_S, KeptFiles
+from swarm.resuming.history import History
 from tests.package_index import write_files
 
 
@@ -39,9 +40,11 @@ def project(tmp_path, monkeypatch):
     (top / "data/link.txt").symlink_to(top / "private/b.txt")
     os.mkfifo(top / "data/pipe")
 
+    journal = SimpleNamespace(records=[], add=lambda _: None)
+
     def receive(*entries):
         returned = shared_files.Returned(None, "task", Relayed(inline=b"".join(entries)), [f"{top}/data"])
-        returned.apply(0, "f", None)
+        returned.apply(0, "f", shared_files.Author(History(journal, 0, 0), 0))
 
     def list_kept():
         return sorted(read_tree(tmp_path / "state").values())
@@ -128,7 +131,7 @@ changes = Changes(list(read_archive(open(sys.argv[1], "rb"), 100)), [sys.argv[2]
 resource.setrlimit(resource.RLIMIT_FSIZE, (int(sys.argv[3]),) * 2)
 steps = iter(range(int(sys.argv[4]), -1, -1))
 sys.addaudithook(lambda event, _: event.startswith(("os.re", "sub")) and not next(steps) and os.kill(os.getpid(), 9))
-changes.apply()
+changes.apply(changes.allowed)
 """
 LARGE = bytes(100_000)
 

@@ -1,0 +1,90 @@
+"""The digests of everything that a function's calls depend on, apart from their arguments and files."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import pickle
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from swarm.code.packing import ARGUMENT_READERS
+from swarm.code.selection import show_path
+from swarm.content.calls import Location
+from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.state import State
+from swarm.formatting.terminal import escape_line
+from swarm.functions.imports import Module, list_modules
+from swarm.resuming.records import identify
+from swarm.resuming.runs import STARTED_NS
+
+__all__: list[str] = []
+
+#: With these, code can reach modules that no import statement names.
+_MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
+#: Importing any library may add warning filters and loggers, so those do not count.
+_SETTINGS: Final = ("zone", "decimal", "recursion_limit", "int_digits")
+
+
+def list_dependencies(
+    state: State, place: OtherMachines | ThisMachine, settings: Mapping[str, Any]
+) -> dict[str, bytes]:
+    """Return the digests for the calls that a state has pickled so far, by description."""
+    options = place.job_options
+    values: dict[str, object] = {
+        "Python": sys.version,
+        "the hash seed": place.hash_seed,
+        "the working directory": place.layout.directory,
+        "the list of shared paths": place.layout.shared,
+        "the choice of workers": (
+            type(place),
+            place.may_pickle,
+            options.labels,
+            options.trusted_only,
+            options.acceptance,
+        ),
+        "a setting of the process": [settings[name] for name in _SETTINGS],
+    }
+    values |= {f"the variable {name}": value for name, value in settings["variables"].items()}
+    if not ARGUMENT_READERS.isdisjoint(state.names):
+        values["the command line"] = sys.argv
+    if place.is_fork:
+        values["the seed of NumPy"] = _read_seeded_state()
+    modules = frozenset(state.modules)
+    if not _MODULE_LOOKUPS.isdisjoint(state.names):
+        modules = modules.union(state.list_loaded())
+    files = set(place.list_sent_code())
+    for module in _list_modules(modules):
+        if module.distribution is None:
+            files.add(module.file)
+        else:
+            values[f"the package {module.distribution.name}"] = module.distribution.version
+    values |= {escape_line(show_path(file)): _digest_file(file) for file in files}
+    return {name: digest_value(value) for name, value in values.items()} | state.fingerprints
+
+
+def digest_value(value: object) -> bytes:
+    return hashlib.sha256(ascii(value).encode()).digest()
+
+
+@functools.cache
+def _list_modules(names: frozenset[str]) -> list[Module]:
+    return list(list_modules(Location(name, "") for name in names).values())
+
+
+def _digest_file(file: Path) -> bytes:
+    """Return a module's digest. If the file was edited during this run, nobody knows which version was imported."""
+    stored = next(filter(Path.exists, (file, *file.parents)))  # it may be in an archive
+    identity = identify(os.fsencode(stored), 0)
+    return identity.digest if identity.digest and identity.changed_ns < STARTED_NS else os.urandom(16)
+
+
+def _read_seeded_state() -> object:
+    """Return the state of NumPy's global generator if the program has seeded that. A fork inherits it."""
+    generator = getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None)
+    if generator is None or getattr(generator._bit_generator, "_seed_seq", None) is not None:
+        return None
+    return pickle.dumps(generator.get_state(legacy=False))

@@ -1,0 +1,189 @@
+"""The delivery of earlier runs' results to a pool's calls."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import threading
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from cachetools import LRUCache
+
+from swarm.content.calls import NUMBER_KEY
+from swarm.dropin.calls import Call
+from swarm.dropin.groups import Scheduler
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.resuming import Recorder, count_reused, explain
+from swarm.dropin.routes import Outcomes
+from swarm.errors import ApiError
+from swarm.files.tracking import LOCK
+from swarm.jobs.runner import Run
+from swarm.model import TERMINAL, JobId, Status, TaskId
+from swarm.resuming.records import TaskKey
+from swarm.resuming.runs import Attempt
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+_POLL_S: Final = 0.5
+_CACHED_RESULTS: Final = 16
+_LOCAL_NOTICE: Final = (
+    "Reusing results from this machine. What calls did through C libraries or\n"
+    "subprocesses was not recorded; see docs/reference/resuming.md."
+)
+
+
+class _EarlierJobs:
+    """The tasks of the earlier runs, for all of the program's pools."""
+
+    def __init__(self) -> None:
+        self.tasks: Final[dict[TaskKey, TaskId]] = {}
+        self.running: Final[set[TaskKey]] = set()
+        self.claimed: Final[set[TaskKey]] = set()
+        self._jobs: Final[set[JobId]] = set()
+        self._lock: Final = threading.RLock()
+
+    def load(self, client: Client, jobs: set[JobId], *, can_adopt: bool) -> None:
+        """List the tasks, close the jobs, and cancel what has not started."""
+        with self._lock:
+            for job in jobs - self._jobs:
+                with contextlib.suppress(ApiError):  # it has been deleted, or belongs to another root
+                    self._add(client, job, can_adopt=can_adopt)
+                self._jobs.add(job)
+
+    def refresh(self, client: Client) -> None:
+        """Find the tasks that no longer run. Any that waits for another attempt is cancelled."""
+        with self._lock:
+            jobs = {job for job, _ in self.running}
+            active = {view.id for job in jobs for view in client.tasks(job=job, status=Status.ACTIVE)}
+            self._cancel(client, {task for task in self.running if self.tasks[task] not in active})
+
+    def cancel_unclaimed(self, client: Client) -> None:
+        with self._lock:
+            self._cancel(client, self.running - self.claimed)
+
+    def _cancel(self, client: Client, tasks: set[TaskKey]) -> None:
+        if tasks:
+            client.cancel_tasks([self.tasks[task] for task in tasks])
+            self.running.difference_update(tasks)
+
+    def _add(self, client: Client, job: JobId, *, can_adopt: bool) -> None:
+        unfinished = set()
+        for view in client.tasks(job=job):
+            task = (job, view.meta.get(NUMBER_KEY, -1))
+            self.tasks[task] = max(view.id, self.tasks.get(task, ""))  # it may have been repeated with more packages
+            if can_adopt and view.status is Status.ACTIVE:
+                self.running.add(task)
+            elif view.status not in TERMINAL:
+                unfinished.add(task)
+        self._cancel(client, unfinished)
+        client.close_job(job)
+
+
+_earlier: Final = _EarlierJobs()
+
+
+class Replay:
+    """The finisher of calls that have valid attempts. Its own thread runs the program's callbacks."""
+
+    def __init__(self, place: OtherMachines | ThisMachine, scheduler: Scheduler, recorder: Recorder, run: Run) -> None:
+        self._place: Final = place
+        self._scheduler: Final = scheduler
+        self._recorder: Final = recorder
+        self._client: Final = run.client
+        self._is_local: Final = isinstance(place, ThisMachine)
+        #: Guards the next two attributes.
+        self._changed: Final = threading.Condition()
+        self._claims: list[Call] = []
+        self._is_running = False
+        self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
+        _earlier.load(run.client, recorder.runs.jobs, can_adopt=not self._is_local)
+
+    def add(self, calls: Sequence[Call]) -> None:
+        """Schedule some calls. Those without an earlier result go on to the scheduler, in their order."""
+        self._scheduler.reserve(len(calls))
+        _earlier.claimed.update(attempt.task for call in calls for attempt in call.attempts)
+        with self._changed:
+            self._claims += calls
+            self._changed.notify()
+            if not self._is_running:
+                threading.Thread(target=self._run, name="pool_replay", daemon=True).start()
+                self._is_running = True
+
+    def _run(self) -> None:
+        adopted: list[Call] = []
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._claims, _POLL_S)
+                calls = [*adopted, *self._claims]
+                self._claims = []
+                if not calls:
+                    self._is_running = False
+                    return
+            adopted = self._settle(collections.deque(calls))
+
+    def _settle(self, calls: collections.deque[Call]) -> list[Call]:
+        """Finish or pass on some calls, and return those whose earlier tasks are still running."""
+        adopted = []
+        unfinished = []
+        try:
+            _earlier.refresh(self._client)
+            while calls and not self._scheduler.is_terminated:
+                if any(attempt.task in _earlier.running for attempt in calls[0].attempts):
+                    adopted.append(calls.popleft())
+                elif found := self._find_result(calls[0]):
+                    self._deliver(calls.popleft(), *found)
+                else:
+                    unfinished.append(calls.popleft())
+            if not all(call.attempts for call in unfinished):  # the program has passed the end of the earlier runs
+                _earlier.cancel_unclaimed(self._client)
+        except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
+            if not self._scheduler.is_terminated:
+                explain(f"their results cannot be read ({exc})", calls[0].context.route.name if calls else None)
+        self._scheduler.add([*unfinished, *calls], is_reserved=True)
+        return adopted
+
+    def _find_result(self, call: Call) -> tuple[Attempt, Outcomes] | None:
+        runs = self._recorder.runs
+        reason = None
+        for attempt in call.attempts:
+            outcomes = self._fetch(call, attempt.task)
+            if outcomes is not None and outcomes.has_value(attempt.place):
+                if not self._is_local or runs.local_tasks.is_complete(attempt.task):
+                    return attempt, outcomes
+                reason = "their output was not recorded"
+            elif attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
+                reason = "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
+        if reason is not None:
+            explain(reason, call.context.route.name)
+            with LOCK:
+                runs.history.set_repeated(call.id, is_repeated=False)
+        self._recorder.warn_of_appends(call.attempts)
+        return None
+
+    def _fetch(self, call: Call, task: TaskKey) -> Outcomes | None:
+        if task not in self._outcomes:
+            self._outcomes[task] = None
+            result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None
+            if result is not None and result.status is Status.COMPLETED:
+                call.context.route.review(result)  # its warnings still apply
+                self._outcomes[task] = Outcomes(call.context.route, result, self._place.stream)
+        return self._outcomes[task]
+
+    def _deliver(self, call: Call, attempt: Attempt, outcomes: Outcomes) -> None:
+        runs = self._recorder.runs
+        if attempt.task not in runs.delivered:
+            runs.delivered.add(attempt.task)
+            self._recorder.record_delivered(attempt.task)
+        count_reused()
+        if self._is_local:
+            NOTICES.add(_LOCAL_NOTICE)
+            runs.local_tasks.print_output(attempt.task, attempt.place)
+        try:
+            self._scheduler.deliver(call, outcomes, attempt.place, is_reused=True)
+        finally:
+            self._scheduler.reserve(-1)

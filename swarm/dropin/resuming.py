@@ -1,0 +1,165 @@
+"""The journal of one pool's calls, and the search for their results in earlier runs."""
+
+from __future__ import annotations
+
+import atexit
+import hashlib
+import os
+import sys
+import textwrap
+import time
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final
+
+from swarm.code.selection import show_path
+from swarm.dropin.calls import Call
+from swarm.dropin.fingerprints import digest_value
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.pickling import remove_volatile
+from swarm.files.tracking import LOCK, Tracker
+from swarm.formatting.counts import number_of
+from swarm.resuming.records import Defined, Delivered, Sent, TaskKey
+from swarm.resuming.runs import Attempt, Runs, is_script_or_log
+
+__all__: list[str] = []
+
+#: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
+_SECOND_THOUGHTS_NS: Final = 60 * 10**9
+_KEY_BYTES: Final = 16
+
+#: The trackers are kept, because they also report what the program writes after its last pool.
+_program: Final = SimpleNamespace(runs=None, trackers={}, submitted=0, reused=0, is_explained=False)
+
+
+def open_runs(*, is_resumed: bool) -> Runs:
+    """Return the program's runs. Its first pool decides whether they include earlier ones."""
+    with LOCK:
+        if _program.runs is None:
+            _program.runs = Runs(is_resumed=is_resumed)
+            if _program.runs.journal.follows_unfinished:
+                NOTICES.add(
+                    "The previous run did not finish. To reuse its results, press Ctrl-C now, and\n"
+                    "use swarm python --resume, or resume=True."
+                )
+        runs: Runs = _program.runs
+    if is_resumed and not runs.is_resumed:
+        explain("the program's first pool does not have resume=True")
+    elif is_resumed and not runs.jobs:
+        explain("this script has not run in this directory in the last week")
+    return runs
+
+
+def explain(reason: str, function: str | None = None) -> None:
+    """Give the first reason why a function's results, or any results, are not reused."""
+    _program.is_explained = True
+    subject = "No results are reused" if function is None else f"Calls of {function}() run again"
+    NOTICES.add(textwrap.fill(f"{subject}, because {reason}.", 79, break_long_words=False), key=subject)
+
+
+def count_reused() -> None:
+    _program.reused += 1
+
+
+class Recorder:
+    """The recorder of one pool."""
+
+    def __init__(self, runs: Runs, *, is_resumed: bool) -> None:
+        self.runs: Final = runs
+        self.is_resumed: Final = is_resumed
+        self._position: int | None = None
+        self._has_results = False
+
+    def define(self, function: str, dependencies: dict[str, bytes]) -> bytes:
+        """Record what a function's calls depend on, and return one digest for all of that."""
+        definition = Defined(function, dependencies)
+        self.runs.journal.add(definition)
+        if self.is_resumed and (difference := self.runs.find_difference(definition)):
+            explain(f"{difference} is not the same", function)
+        return digest_value(sorted(dependencies.items()))
+
+    def observe_files(self, tracker: Tracker, changed: Collection[str]) -> None:
+        history = self.runs.history
+        if self._position is None:
+            _program.trackers[tracker.layout.shared] = tracker
+            tracker.on_write = history.note_write
+            changed = {*changed, *history.list_paths(tracker.layout.shared)}
+        elif not changed:
+            return
+        history.observe(changed, tracker.stamps)
+        self._position = history.position
+
+    def identify(self, call: Call) -> None:
+        """Give a call its key, its ID, its position and its attempts."""
+        pieces = (call.context.fingerprint, *(part.fingerprint for part in call.parts), remove_volatile(call.data))
+        call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
+        call.position = self._position or 0
+        _program.submitted += 1
+        earlier = self.runs.take_call(call.key) if self.is_resumed else None
+        if earlier is None:
+            call.id = next(self.runs.ids)
+            return
+        call.id = earlier.id
+        with LOCK:
+            changes = {attempt: self._find_change(attempt) for attempt in reversed(earlier.attempts)}
+            valid = [attempt for attempt, change in changes.items() if change is None]
+            if valid and self._position is not None:
+                self.runs.history.set_repeated(call.id, is_repeated=True)
+        if not valid:
+            explain(f"{changes[earlier.attempts[-1]]} has changed", call.context.route.name)
+            self.warn_of_appends(earlier.attempts)
+        call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
+
+    def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
+        self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
+
+    def record_delivered(self, task: TaskKey) -> None:
+        self.runs.journal.add(Delivered(task))
+        if not self._has_results:
+            self._has_results = True
+            self.runs.journal.mark(is_finished=False)
+
+    def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
+        """Warn if a call that runs again has already appended to a file on the local swarm."""
+        for path in filter(None, (self.runs.local_tasks.appended.get(attempt.task) for attempt in attempts)):
+            NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
+
+    def _find_change(self, attempt: Attempt) -> str | None:
+        local_tasks = self.runs.local_tasks
+        if package := self.runs.changed_packages[attempt.run]:
+            return f"the package {package}"
+        name = local_tasks.find_change(attempt.task, is_script_or_log)
+        if name is None and self._position is not None:
+            name = self.runs.history.find_change(
+                attempt.position, lambda path: path in local_tasks.outputs or is_script_or_log(path)
+            )
+        return None if name is None else _show(name)
+
+
+def _show(name: bytes) -> str:
+    return show_path(Path(os.fsdecode(name)))
+
+
+def _finish() -> None:
+    runs: Runs | None = _program.runs
+    if runs is None:
+        return
+    error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+    with LOCK:
+        runs.history.close()
+    is_early = isinstance(error, KeyboardInterrupt) and time.time_ns() - runs.opened_ns < _SECOND_THOUGHTS_NS
+    if is_early and runs.journal.follows_unfinished:
+        runs.journal.discard()
+    elif error is None:
+        runs.journal.mark(is_finished=True)
+    if runs.is_resumed and _program.reused:
+        NOTICES.add(
+            f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."
+        )
+    elif runs.is_resumed and not _program.is_explained:
+        explain("the previous run finished no call with the same function and arguments")
+
+
+atexit.register(_finish)
+os.register_at_fork(after_in_child=lambda: setattr(_program, "runs", None))

@@ -1,0 +1,28 @@
+"""The search for the files that a call's arguments may name."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from pathlib import PurePath
+from typing import Any, Final
+
+from swarm.content.file_archive import MAX_PATH_BYTES
+
+__all__: list[str] = []
+
+_MAX_ARGUMENTS: Final = 100
+
+
+def iter_paths(arguments: object) -> Iterator[str]:
+    """Yield the paths and strings among the first values of a call's arguments."""
+    values: list[Any] = [arguments]
+    for value in values:
+        kind = type(value)
+        if issubclass(kind, str | PurePath):
+            text = str(value)
+            if len(text) < MAX_PATH_BYTES and text.isprintable():
+                yield text
+        elif issubclass(kind, list | tuple | dict):
+            members = value.values() if issubclass(kind, dict) else value
+            values.extend(itertools.islice(members, _MAX_ARGUMENTS - len(values)))

@@ -1,0 +1,135 @@
+"""The file in which a run of a program records its calls. A resumed run continues the file of the previous one."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import logging
+import os
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from swarm.files.writing import KEPT_S, open_state_directory
+from swarm.resuming.records import Record, Started, append_record, read_records
+
+__all__: list[str] = []
+
+_SUFFIX: Final = ".journal"
+#: A file with this suffix exists from a run's first result until it ends without an exception.
+_UNFINISHED: Final = ".unfinished"
+
+_log = logging.getLogger("swarm.pool")
+
+
+class Journal:
+    """A locked journal. If it cannot be written, the program continues without it.
+
+    Args:
+        directory: The working directory in which the program started.
+        arguments: Those of ``python``.
+        is_resumed: Continue the latest journal of this command, or else of its script.
+
+    Attributes:
+        records: Those of the earlier runs.
+        ended_ns: The time of the last of them.
+        follows_unfinished: The previous run of this command did not finish, and is not being resumed.
+    """
+
+    def __init__(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
+        self.records: list[Record] = []
+        self.ended_ns = 0
+        self.follows_unfinished = False
+        self.path: Path | None = None
+        self._descriptor = -1
+        with self._survive_errors():
+            self._open(directory, arguments, is_resumed=is_resumed)
+
+    def add(self, record: Record) -> None:
+        if self.path is not None:
+            with self._survive_errors():
+                append_record(self._descriptor, record)
+
+    def mark(self, *, is_finished: bool) -> None:
+        if self.path is not None:
+            with contextlib.suppress(OSError):
+                os.utime(self.path.parent)
+                if is_finished:
+                    self.path.with_suffix(_UNFINISHED).unlink()
+                else:
+                    self.path.with_suffix(_UNFINISHED).touch()
+
+    def discard(self) -> None:
+        if self.path is not None:
+            _delete(self.path)
+            self.path = None
+
+    def _open(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
+        folder = _open_folder(directory, arguments)
+        command = _name(arguments)
+        ended = _list_ended(folder, command)
+        same = [path for path in ended if path.name.startswith(command)]
+        path = folder / f"{command}-{os.urandom(8).hex()}{_SUFFIX}"
+        if is_resumed and ended:
+            path = ended[0]
+            self.ended_ns = path.stat().st_mtime_ns
+            with path.open("r+b") as file:
+                self.records = list(read_records(file))
+                file.truncate(file.tell())
+        elif same:
+            self.follows_unfinished = same[0].with_suffix(_UNFINISHED).exists()
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
+        self.path = path
+        for old in ended:
+            with contextlib.suppress(FileNotFoundError):
+                if old != path and (old in same[1:] or time.time() - old.stat().st_mtime > KEPT_S):
+                    _delete(old)
+
+    @contextlib.contextmanager
+    def _survive_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as exc:
+            self.discard()  # one with a gap could return stale results
+            _log.warning("This run cannot be resumed later, because its journal cannot be written:\n  %s", exc)
+
+
+def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
+    """Return the hash seed of the run that would be resumed."""
+    with contextlib.suppress(OSError):
+        for path in _list_ended(_open_folder(directory, arguments), _name(arguments))[:1]:
+            with path.open("rb") as file:
+                if isinstance(first := next(read_records(file), None), Started):
+                    return first.hash_seed
+    return None
+
+
+def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
+    script = next((argument for argument in arguments if not argument.startswith("-")), "")
+    folder = open_state_directory("runs") / _name([directory, os.path.normpath(os.path.join(directory, script))])
+    folder.mkdir(exist_ok=True)
+    return folder
+
+
+def _list_ended(folder: Path, command: str) -> list[Path]:
+    """Return the journals that no program is writing: those of one command first, and then the latest."""
+    ranks = {}
+    for path in folder.glob(f"*{_SUFFIX}"):
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            if (status := path.stat()).st_size:
+                ranks[path] = (path.name.startswith(command), status.st_mtime_ns)
+    return sorted(ranks, key=ranks.__getitem__, reverse=True)
+
+
+def _delete(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        path.unlink()
+        path.with_suffix(_UNFINISHED).unlink()
+
+
+def _name(words: Iterable[str]) -> str:
+    return hashlib.sha256(os.fsencode("\0".join(words))).hexdigest()[:16]

@@ -1,0 +1,127 @@
+"""``--resume`` repeats no finished call, and never returns a stale result."""
+
+import json
+import random
+import re
+import shutil
+import signal
+import sys
+
+import pytest
+
+from tests.acceptance.harness import PROJECT, Scene, until
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_files import read_files
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("resuming")]
+
+EDITED = """{report}
+import dataclasses, json, multiprocessing, os, pathlib
+import edited_module
+
+@dataclasses.dataclass
+class Item:
+    value: int
+
+GLOBAL = Item({global})
+WORDS = set("abcdef")
+
+def start(value):
+    global STARTED
+    STARTED = value
+
+def compute(item):
+    texts = [pathlib.Path("data", name).read_text() for name in ("input", "generated")]
+    values = [{function}, GLOBAL.value, edited_module.read(), item.value, STARTED, os.environ["LEVEL"], *texts]
+    print("called", len(WORDS), flush=True)
+    return [int(value) for value in values], os.urandom(8).hex()
+
+pathlib.Path("data/generated").write_text("{generated}")
+with multiprocessing.Pool(None, start, [{initializer}]) as pool:
+    results = pool.map(compute, [Item({argument})] * 3)
+pathlib.Path("data/report").write_text({report!r})
+print(json.dumps(results))
+"""
+PARTS = ("function", "global", "module", "argument", "initializer", "variable", "input", "generated")
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("resuming")) as scene:
+        caller = Caller(Lab(scene))
+        shutil.copytree(caller.home / "resuming", caller.home, dirs_exist_ok=True)
+        yield caller
+
+
+@pytest.mark.parametrize("mode", ["keep", "clean"])
+def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(caller, mode):
+    shutil.rmtree(caller.home / "results", ignore_errors=True)
+    output = caller.run("python", "two_stages.py", mode).stdout
+    files = read_files(caller)
+    shutil.rmtree(caller.home / "results")
+    marks = set()
+    options = ["--files", "results"]
+    for point in ("a0", "a7", "middle", "b4", "end", ""):
+        done = caller.run(SWARM, "python", *options, "two_stages.py", mode, DIE=point)
+        assert done.returncode == (-signal.SIGKILL if point else 0), done.stderr
+        new_marks = set(re.findall("mark .*", done.stderr))
+        assert new_marks >= marks, (point, done.stderr)
+        marks = new_marks
+        options.append("--resume")
+    assert (done.stdout, read_files(caller)) == (output, files)
+    assert "Reused the results of 24 of 24 calls." in done.stderr
+
+
+@pytest.mark.parametrize("options", [("--files", "data", "--env", "LEVEL"), ("--local",)], ids=["sent", "local"])
+def test_only_an_edit_of_the_report_keeps_the_results(caller, options):
+    rng = random.Random(70)
+    values = dict.fromkeys(PARTS, 1) | {"report": ""}
+    earlier = None
+    for part in ["input", *rng.sample([*PARTS, "report", "report"], len(PARTS) + 2)]:
+        values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
+        files = {"edited.py": EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
+        write_files(caller.home, files | ({"data/input": str(values[part])} if part == "input" else {}))
+        variables = {"LEVEL": str(values["variable"]), "PYTHONDONTWRITEBYTECODE": "1"}
+        done = caller.run(SWARM, "python", "--resume", *options, "edited.py", **variables)
+        assert done.stdout.count("called 6\n") == 3, done.stderr
+        results, marks = zip(*json.loads(done.stdout.splitlines()[-1]), strict=True)
+        assert results == ([values[name] for name in PARTS],) * 3, part
+        assert len(set(marks)) == 3
+        assert (marks == earlier, "because" in done.stderr) == (part == "report", part != "report"), (part, done.stderr)
+        earlier = marks
+
+
+def test_without_the_option_an_unfinished_run_is_only_mentioned(caller):
+    source = "import multiprocessing, os; print(multiprocessing.Pool().apply(os.urandom, [8])); 1 / 0"
+    first, second = (caller.run(SWARM, "python", "-c", source) for _ in range(2))
+    assert first.stdout != second.stdout
+    assert ("--resume" in first.stderr, "--resume" in second.stderr) == (False, True)
+
+
+def test_running_calls_are_adopted_and_waiting_ones_are_cancelled(caller):
+    gate = caller.lab.granted / "gate"
+    source = f"""
+import os, swarm, time
+def wait(number):
+    while not os.path.exists("{gate}"):
+        time.sleep(0.05)
+    return number
+print(list(swarm.ProcessPoolExecutor(resume=True).map(wait, range(8))))
+"""
+
+    def count(status, **query):
+        return len(list(caller.client.tasks(status=status, **query)))
+
+    first = caller.start(sys.executable, "-c", source, PYTHONPATH=str(PROJECT))
+    until(lambda: count("active") >= 2 and count("pending"), "the first calls")
+    job = next(iter(caller.client.jobs())).id
+    first.kill()
+    first.wait()
+    second = caller.start(sys.executable, "-c", source, PYTHONPATH=str(PROJECT))
+    until(lambda: count("cancelled", job=job), "the cancellation")
+    gate.touch()
+    output, messages = second.communicate()
+    assert output == f"{list(range(8))}\n", messages
+    assert f"Reused the results of {count('completed', job=job)} of 8 calls." in messages
