@@ -67,7 +67,8 @@ class Project:
         code: dict[str, list[str]] = {os.path.abspath(entry): [] for entry in sys.path}  # this sets the order
         for path, file in self.files.items():
             is_own = SITE_DIRECTORIES.isdisjoint(file.parts) and not path.parts[0].endswith("-info")
-            if is_own and str(file).endswith(f"/{path}") and is_reproducible(str(file)):
+            is_data = path.suffix != ".py" and find_root(str(file), layout.shared)  # it may change
+            if is_own and not is_data and str(file).endswith(f"/{path}") and is_reproducible(str(file)):
                 code.setdefault(str(file.parents[len(path.parts) - 1]), []).append(str(path))
         code = {root: names for root, names in code.items() if names or find_root(root, layout.shared)}
         layout = msgspec.structs.replace(layout, code=code)

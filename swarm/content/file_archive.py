@@ -25,7 +25,7 @@ __all__: list[str] = []
 MAX_CHANGES: Final = 100_000
 PIECE_BYTES: Final = 1024 * 1024
 #: An append names the version that it continues by this much of its end.
-_TAIL_BYTES: Final = 4096
+TAIL_BYTES: Final = 4096
 _LENGTH_BYTES: Final = 4
 _MAX_HEADER_BYTES: Final = 8192
 #: With the worker's own directory, a path must stay below Linux's limit of 4,096 bytes.
@@ -64,6 +64,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     old_size_bytes: _Number = 0
     #: The new content may depend on the old, so an equal change by another call is a lost update.
     was_read: bool = False
+    #: Python has seen the file being written, and not being read. Otherwise, an equal change is ambiguous.
+    is_certain: bool = False
 
     @property
     def path(self) -> str:
@@ -182,5 +184,5 @@ def digest_pieces(pieces: Iterable[bytes]) -> bytes:
 
 
 def digest_tail(path: str, end: int) -> bytes:
-    start = max(0, end - _TAIL_BYTES)
+    start = max(0, end - TAIL_BYTES)
     return digest_pieces(read_file(path, start, end - start))

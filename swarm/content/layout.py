@@ -34,8 +34,10 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     #: The working directory.
     directory: str
     home: str
-    #: The files and directories that calls may read and write. None is a link, or is within another.
+    #: The files and directories that calls may read and write. None is a link, and inner ones come first.
     shared: tuple[str, ...] = ()
+    #: The empty directories in the working directory. A C library may ignore that it cannot write to a missing one.
+    empty: tuple[str, ...] = ()
     #: The links through which the caller has named those, and their targets.
     links: dict[str, str] = {}
     #: The directories of ``sys.path`` that have the program's modules, and the bundle's files that belong in each.
@@ -45,7 +47,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
         return [os.path.join(root, name) for root, names in self.code.items() for name in names]
 
     def list_paths(self) -> list[str]:
-        return [self.directory, self.home, *self.shared, *self.links, *self.list_code_files()]
+        return [self.directory, self.home, *self.shared, *self.empty, *self.links, *self.list_code_files()]
 
     def resolve(self, path: str) -> str:
         """Return the absolute form of a path, without ``links``. This does not touch the disk."""

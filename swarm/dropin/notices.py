@@ -10,7 +10,7 @@ from swarm.pool.notices import Notices
 __all__: list[str] = []
 
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
-_FILES_HINT: Final = "To share them, use swarm python --files {path}, or files=[...]."
+_FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
 NOTICES: Final = Notices(
     {
         Kind.MODULE: "Import them by name in the function.",

@@ -51,7 +51,7 @@ def _load_cloudpickle() -> Any:
         raise ModuleNotFoundError("No module named 'cloudpickle'", name="cloudpickle")
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    vars(module)["uuid"] = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=_VOLATILE + os.urandom(16).hex()))
+    module.cloudpickle.uuid = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=_VOLATILE + os.urandom(16).hex()))
     return module
 
 

@@ -119,6 +119,8 @@ class Outcomes:
         if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):
             name = self._route.name
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
+            if isinstance(error, SwarmError) and error.hint:
+                cause = escape_line(str(error)) + f"\n{error.hint}"
             NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
         return False, error
 

@@ -211,7 +211,10 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
                 with watch_call(index, (args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
-                group.results.append(None if own_modules is None else pack(value))
+                    value = None if own_modules is None else pack(value)
+                    if view is not None and view.layout.shared:  # an array may map a file that is about to be restored
+                        value = pickle.loads(pickle.dumps(value))  # noqa: S301
+                group.results.append(value)
             except BaseException as exc:
                 attach_copy(exc, pack)
                 if not index:

@@ -6,6 +6,7 @@ import atexit
 import collections
 import contextlib
 import io
+import itertools
 import os
 import sys
 import tempfile
@@ -24,12 +25,13 @@ from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.output import find_output
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
-from swarm.files.changes import Changes, Conflict
+from swarm.files.changes import Changes, Conflict, check_count
 from swarm.files.listing import DIRECTORY, Stamp
+from swarm.files.rules import HIDDEN
 from swarm.files.snapshot import Snapshot, check_content
 from swarm.files.tracking import Tracker, attribute_writes
 from swarm.files.writing import KeptFiles
-from swarm.formatting.counts import format_list, list_names, number_of
+from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line, is_terminal
 from swarm.jobs.runner import Run
@@ -150,7 +152,7 @@ def announce(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Mappin
     sizes = [stamp.size_bytes for path, stamp in stamps.items() if stamp is not DIRECTORY and path not in withheld]
     names = [show_path(Path(root)) + ("" if os.path.exists(root) else " (does not exist yet)") for root in roots]
     files = number_of(len(sizes), "file", grouped=True)
-    NOTICES.add(f"Sharing {files} ({format_bytes(sum(sizes))}) in {list_names(names)}.", key=f"files {roots}")
+    NOTICES.add(f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(names))}", key=f"files {roots}")
     if withheld:
         NOTICES.add(_list_reasons("These files are not shared:", withheld))
 
@@ -218,24 +220,24 @@ class Returned:
                 raise MalformedInput(f"they take more than {format_bytes(MAX_INPUT_BYTES)}")
         for change in read_archive(self._archive, MAX_CHANGES):
             self._changes[change.entry.call].append(change)
+        check_count(itertools.chain.from_iterable(self._changes.values()))
 
     def _apply(self, stored: Sequence[Stored], author: Author) -> None:
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             changes = Changes(stored, self._shared, _kept)
             if not (author.is_reused and author.history.has_applied(author.call)):
-                changes.check(with_appends=not author.is_reused)  # reused appends arrive in another order
+                changes.check()
             with author.history.record_changes(author.call, changes.allowed) as needed:
                 changes.apply(needed)
-            if changes.refused and len(_refused) < _MAX_LISTED:
+            if changes.refused and (len(_refused) < _MAX_LISTED or {*changes.refused.values()} - {*_refused.values()}):
                 NOTICES.add(_list_reasons("A call's changes to these files were set aside:", changes.refused))
-            _refused.update(changes.refused)
+                if HIDDEN in changes.refused.values():
+                    NOTICES.add("To share a hidden directory, name it with another --files.")
+                _refused.update(changes.refused)
         if hasattr(sys, "ps1") and (_kept.replaced_count or _refused):  # a notebook never shows the summary
             NOTICES.add(f"Files that are replaced or set aside are kept for a week in:\n  {_show_kept()}")
-        for path in changes.repeated_headers:
-            NOTICES.add(
-                f"{show_path(Path(path))} may have repeated headers, because several calls found it empty.\n"
-                "Write its header before you submit them."
-            )
+        for warning, path in changes.doubts.items():
+            NOTICES.add(warning.format(escape_line(show_path(Path(path)))), key=warning + os.path.dirname(path))
 
 
 def find_changes(result: Result) -> Relayed | None:
@@ -261,13 +263,18 @@ def _show_kept() -> str:
 
 
 def _summarize(pid: int) -> None:
+    if pid != os.getpid():
+        return
     lines = []
     if _kept.replaced_count:
-        lines.append(f"Calls replaced or deleted {number_of(_kept.replaced_count, 'file', grouped=True)}.")
-    if _refused:
-        lines.append(f"The changes to {number_of(len(_refused), 'file', grouped=True)} were set aside.")
-    if lines and pid == os.getpid():
-        NOTICES.add("\n".join([*lines, f"The other versions are kept for a week in:\n  {_show_kept()}"]))
+        lines.append(f"Calls replaced, moved or deleted {number_of(_kept.replaced_count, 'file', grouped=True)}.")
+    if _kept.set_aside_count:
+        lines.append(f"{number_of(_kept.set_aside_count, 'returned file', grouped=True)} had to be set aside.")
+    if lines:
+        NOTICES.add("\n".join([*lines, f"Copies are kept for a week in:\n  {_show_kept()}"]))
+    if NOTICES.suggested_paths and hasattr(sys, "last_value"):  # a traceback has pushed the warning off the screen
+        options = " ".join(f"--files {path}" for path in sorted(NOTICES.suggested_paths))
+        NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {options}")
 
 
 atexit.register(_summarize, os.getpid())

@@ -7,22 +7,34 @@ checked and staged before the first file changes.
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import os
 import stat
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from swarm.code.selection import show_path
-from swarm.content.file_archive import Action, Entry, Stored, digest_pieces, digest_tail, find_entry
+from swarm.content.file_archive import (
+    MAX_CHANGES,
+    Action,
+    Entry,
+    Stored,
+    digest_pieces,
+    digest_tail,
+    find_entry,
+    read_file,
+)
 from swarm.content.layout import find_root
 from swarm.errors import MalformedInput
-from swarm.files.rules import EXECUTABLE, check_returned, is_program
+from swarm.files.rules import EXECUTABLE, KEY, check_returned, is_program
 from swarm.files.writing import KeptFiles, append_all, stage
+from swarm.formatting.file_names import fold
+from swarm.formatting.secrets import has_private_key
 from swarm.formatting.terminal import escape_line
 
 __all__: list[str] = []
@@ -30,6 +42,14 @@ __all__: list[str] = []
 _WITH_CONTENT: Final = (Action.FILE, Action.APPEND)
 _WRITE_BITS: Final = 0o222
 _START_BYTES: Final = 4096
+_HEADERS: Final = (
+    "{} may have repeated headers, because several calls found it empty.\nWrite its header before you submit them."
+)
+_REPEATED: Final = (
+    "Several calls made the same change to {}, without seeing each other's.\n"
+    "If they count, lock or claim work through that file, the result is wrong."
+)
+_OPEN: Final = "A call replaced {}, which the program has open.\nOpen it again, or you will use the old version."
 
 
 class Conflict(Exception):
@@ -48,7 +68,7 @@ class Changes:
     Attributes:
         allowed: Those that a worker may make.
         refused: The reason for each path that was not changed.
-        repeated_headers: The files that several calls have created by appending, each with the same first line.
+        doubts: A path for each warning that applies.
 
     Raises:
         MalformedInput: No honest worker returns these changes.
@@ -56,7 +76,7 @@ class Changes:
 
     def __init__(self, changes: Sequence[Stored], shared: Sequence[str], kept: KeptFiles) -> None:
         self.refused: Final[dict[str, str]] = {}
-        self.repeated_headers: Final[list[str]] = []
+        self.doubts: Final[dict[str, str]] = {}
         self._kept: Final = kept
         self._all: Final = changes
         if len({(one.entry.raw_path, one.entry.action is Action.DELETE) for one in changes}) < len(changes):
@@ -70,10 +90,10 @@ class Changes:
         self.allowed: Final = [change for change in changes if change.entry.path not in self.refused]
         self._deleted: Final = {one.entry.path for one in self.allowed if one.entry.action is Action.DELETE}
 
-    def check(self, *, with_appends: bool = True) -> None:
+    def check(self) -> None:
         """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
         for change in self.allowed:
-            if (with_appends or change.entry.action is not Action.APPEND) and self._has_conflict(change):
+            if self._has_conflict(change):
                 self._set_aside(self._all)
                 raise Conflict(escape_line(show_path(Path(change.entry.path))))
 
@@ -89,8 +109,8 @@ class Changes:
 
     def _commit(self, files: Sequence[_Staged]) -> None:
         """Rename and delete. A moved file's old name goes last, unless it is in the way."""
-        reused = self._deleted & {one.entry.path for one in self.allowed if one.entry.action is not Action.DELETE}
-        early = {path for path in self._deleted if find_root(path, reused)}
+        reused = {fold(one.entry.path) for one in self.allowed if one.entry.action is not Action.DELETE}
+        early = {path for path in self._deleted if not reused.isdisjoint(_list_lineage(fold(path)))}
         self._delete(early)
         for change in self.allowed:
             if change.entry.action is Action.DIRECTORY:
@@ -108,17 +128,36 @@ class Changes:
     def _has_conflict(self, change: Stored) -> bool:
         entry = change.entry
         present = self._find_present(entry)
+        if present is None and entry.action is Action.DELETE:
+            self._note_repetition(entry, is_harmless=entry.old_digest is None)
+            return False
         if present is None:
-            return entry.old_size_bytes > 0 or (entry.action is Action.FILE and entry.old_digest is not None)
+            parent = next(filter(os.path.lexists, _list_lineage(entry.path)), "/")
+            return entry.old_digest is not None or not (os.path.isdir(parent) or parent in self._deleted)
         if present.entry.action is Action.DIRECTORY:
             return entry.action in _WITH_CONTENT or entry.old_digest is not None
         if entry.action is Action.APPEND:
-            end = entry.old_size_bytes
-            return present.entry.size_bytes < end or digest_tail(entry.path, end) != entry.old_digest
+            return not entry.is_certain and not self._can_continue(change, present.entry.size_bytes)
         digest = digest_pieces(present.read())
         if digest == entry.old_digest:
             return False
-        return entry.action is not Action.FILE or entry.was_read or digest != digest_pieces(change.read())
+        if entry.action is not Action.FILE or entry.was_read or digest != digest_pieces(change.read()):
+            return True
+        self._note_repetition(entry, is_harmless=entry.is_certain or os.path.basename(entry.path).startswith("."))
+        return False
+
+    def _can_continue(self, change: Stored, size_bytes: int) -> bool:
+        """Check a change that only looks like an append."""
+        entry = change.entry
+        end = entry.old_size_bytes
+        if size_bytes >= end + entry.size_bytes:
+            following = digest_pieces(read_file(entry.path, end, entry.size_bytes))
+            self._note_repetition(entry, is_harmless=following != digest_pieces(change.read()))
+        return size_bytes >= end and digest_tail(entry.path, end) == entry.old_digest
+
+    def _note_repetition(self, entry: Entry, *, is_harmless: bool) -> None:
+        if not is_harmless:
+            self.doubts[_REPEATED] = entry.path
 
     def _stage(self, change: Stored, cleanup: contextlib.ExitStack) -> _Staged:
         path = change.entry.path
@@ -127,29 +166,59 @@ class Changes:
         if present is not None and change.entry.action is Action.APPEND:
             header, _, rows = next(change.read(), b"").partition(b"\n")
             if not change.entry.old_size_bytes and header and rows and _read_start(present).startswith(header + b"\n"):
-                self.repeated_headers.append(path)
+                self.doubts[_HEADERS] = path
             if os.stat(path).st_nlink == 1:  # another name may be outside the shared paths
                 return _Staged(stage(path, content, cleanup), path, is_appended=True)
             content = itertools.chain(present.read(), content)
         elif present is not None and digest_pieces(present.read()) != digest_pieces(change.read()):
             self._kept.keep_replaced(path)
+        if present is not None and os.stat(path)[1:3] in self._open_files:
+            self.doubts[_OPEN] = path
         staged = stage(path, content, cleanup)
         _set_attributes(staged, change.entry, present)
         return _Staged(staged, path, is_appended=False)
+
+    @functools.cached_property
+    def _open_files(self) -> set[tuple[float, ...]]:
+        """The inodes and devices of the files that this program has open."""
+        files: set[tuple[float, ...]] = set()
+        for name in os.listdir("/dev/fd"):
+            with contextlib.suppress(OSError):
+                files.add(os.fstat(int(name))[1:3])
+        return files
 
     def _delete(self, paths: set[str]) -> None:
         for path in sorted(paths, reverse=True):
             if not os.path.isdir(path):
                 Path(path).unlink(missing_ok=True)
-            elif os.listdir(path):
+            elif set(os.listdir(path)) - {".DS_Store"}:
                 self.refused[path] = "it was deleted, but has files that the call did not see or may not delete"
             else:
+                Path(path, ".DS_Store").unlink(missing_ok=True)
                 os.rmdir(path)
 
     def _set_aside(self, changes: Sequence[Stored]) -> None:
         for change in changes:
             if change.entry.action in _WITH_CONTENT:
                 self._kept.set_aside(change.entry.path, change.read())
+
+
+def check_count(changes: Iterable[Stored]) -> None:
+    """Raise ``MalformedInput`` if a task's changes could create too many directories."""
+    parents: set[str] = set()
+    for change in changes:
+        parents.update(
+            itertools.takewhile(lambda one: one not in parents, _list_lineage(os.path.dirname(change.entry.path)))
+        )
+        if len(parents) > MAX_CHANGES:
+            raise MalformedInput(f"there are more than {MAX_CHANGES:,} directories")
+
+
+def _list_lineage(path: str) -> Iterator[str]:
+    """Yield a path and its parents."""
+    while path:
+        yield path
+        path = path.rpartition("/")[0]
 
 
 def _check_kind(change: Stored) -> str | None:
@@ -160,6 +229,8 @@ def _check_kind(change: Stored) -> str | None:
             return "it is a link or a special file"
         if entry.action in _WITH_CONTENT and is_program(_read_start(version)):
             return EXECUTABLE
+        if version is not change and entry.action is Action.FILE and has_private_key(_read_start(version)):
+            return KEY
         if entry.action in _WITH_CONTENT and entry.mode & stat.S_IXUSR and not Path(entry.path).suffix:
             return EXECUTABLE
     return None
@@ -171,8 +242,11 @@ def _read_start(stored: Stored) -> bytes:
 
 
 def _set_attributes(staged: str, entry: Entry, present: Stored | None) -> None:
-    """Give a file its time, and its earlier permissions or the default ones. A worker can only make it read-only."""
+    """Give a file its time, and its earlier permissions or the default ones. A worker can only restrict them."""
     mode = (os.stat(staged).st_mode if present is None else present.entry.mode) & 0o666
+    for bits in (stat.S_IRWXG, stat.S_IRWXO):
+        if not entry.mode & bits:
+            mode &= ~bits
     if entry.mode & stat.S_IWUSR:
         mode |= stat.S_IWUSR
     else:

@@ -17,7 +17,7 @@ from swarm.files.writing import STAGING_PREFIX, remove_abandoned
 __all__: list[str] = []
 
 #: Nobody misses these.
-_CLUTTER: Final = frozenset({"__pycache__", ".DS_Store", ".gitkeep", ".gitignore", ".ipynb_checkpoints"})
+_CLUTTER: Final = frozenset({"__pycache__", ".DS_Store"})
 
 
 class Stamp(NamedTuple):

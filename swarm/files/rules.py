@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import glob
+import itertools
 import os
 import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +22,7 @@ __all__: list[str] = []
 HIDDEN: Final = "it is hidden"
 KEY: Final = "it looks like a key"
 ENVIRONMENT: Final = "it is a virtual environment"
-EXECUTABLE: Final = "it is executable"
+EXECUTABLE: Final = "it could be run"
 #: The hidden files of Zarr.
 _METADATA: Final = frozenset({".zarray", ".zattrs", ".zgroup", ".zmetadata"})
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
@@ -33,6 +35,9 @@ _RUNNABLE: Final = re.compile(
     r"(?s).*\.((ba|z|fi)?sh|bat|cmd|command|desktop|exe|ps1)|(gnu)?makefile|(docker|just|snake)file|node_modules"
     r"|(pyproject|uv|pylock)\.toml|uv\.lock|setup\.cfg|(tox|pytest)\.ini|requirements.*\.txt|package\.json"
 )
+#: Calls may create these, but an existing one is probably the caller's own code.
+_SOURCE: Final = re.compile(r"(?s).*\.(ipynb|r|rmd|qmd|jl|m|[cm]?js|rb|pl|c|cpp|h|rs|go)")
+_MAX_EXAMINED: Final = 1000
 #: The starts of scripts, and of the programs of Linux and macOS.
 _PROGRAM_STARTS: Final = (b"#!/", b"#! /", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 
@@ -67,12 +72,31 @@ def build_layout(paths: Iterable[str]) -> Layout:
         targets.add(os.path.realpath(path))
         for part in filter(Path.is_symlink, (Path(path), *Path(path).parents)):
             links[str(part.parent.resolve() / part.name)] = os.path.realpath(part)
-    shared = tuple(sorted(path for path in targets if not find_root(path, targets - {path})))
-    layout = Layout(directory=os.getcwd(), home=os.path.abspath(os.path.expanduser("~")), shared=shared, links=links)
+    shared: list[str] = []
+    for path in sorted(targets):
+        outer = find_root(path, shared)
+        if outer is None or "/." in path.removeprefix(outer):  # otherwise, the outer one covers it
+            shared.insert(0, path)
+    layout = Layout(
+        directory=os.getcwd(),
+        home=os.path.abspath(os.path.expanduser("~")),
+        shared=tuple(shared),
+        empty=tuple(sorted(path for path in _list_empty() if is_reproducible(path) and not find_root(path, shared))),
+        links=links,
+    )
     for path in layout.list_paths():
         if shared and not is_reproducible(path):
             raise ConfigurationError(f"--files does not work in {path}, because the sandbox needs that path for itself")
     return layout
+
+
+def _list_empty() -> Iterator[str]:
+    with contextlib.suppress(OSError), os.scandir(os.getcwd()) as entries:
+        for entry in itertools.islice(entries, _MAX_EXAMINED):
+            if entry.is_dir(follow_symlinks=False) and not check_private(entry.name):
+                with contextlib.suppress(OSError), os.scandir(entry) as members:
+                    if next(members, None) is None:
+                        yield entry.path
 
 
 def check_private(name: str) -> str | None:
@@ -98,6 +122,8 @@ def check_returned(path: str, root: str) -> str | None:
         return "its path has a link"
     if path in map(os.path.abspath, (*sys.path, *sys.argv[:1])) and not os.path.isdir(path):
         return "Python could import it"
+    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path):
+        return EXECUTABLE
     while True:
         parent, name = os.path.split(path)
         reason = _check_returned_name(fold(name))

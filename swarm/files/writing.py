@@ -29,6 +29,7 @@ class KeptFiles:
     def __init__(self) -> None:
         self._versions: Final[collections.Counter[str]] = collections.Counter()
         self.replaced_count = 0
+        self.set_aside_count = 0
 
     @functools.cached_property
     def directory(self) -> str:
@@ -45,6 +46,7 @@ class KeptFiles:
     def set_aside(self, path: str, content: Iterable[bytes]) -> None:
         with open(self._name("set-aside", path), "xb") as file:
             file.writelines(content)
+        self.set_aside_count += 1
 
     def _name(self, section: str, path: str) -> str:
         """Return a new path. Each version has its own tree, so no file is in the way of another's parent."""

@@ -6,6 +6,7 @@ import errno
 import functools
 import json
 import os
+import posix
 import shutil
 import socket
 import sys
@@ -69,8 +70,8 @@ def enter_bundle(directory: Path) -> None:
     if layout := read_layout(directory):
         _views.append(View(layout))
         sys.path[:0] = layout.code
-        os.rename = _move_across_layers(os.rename)
-        os.replace = _move_across_layers(os.replace)
+        os.rename = posix.rename = _move_across_layers(os.rename)
+        os.replace = posix.replace = _move_across_layers(os.replace)
     file = directory / ARGUMENTS_FILE
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
     # A script imports these for its main block. The sandbox does not have the packages that they need.

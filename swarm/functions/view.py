@@ -18,6 +18,7 @@ import stat
 import sys
 import tempfile
 import time
+import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -26,6 +27,7 @@ from msgspec.structs import replace
 
 from swarm.content.file_archive import (
     MAX_CHANGES,
+    TAIL_BYTES,
     Action,
     Entry,
     Stored,
@@ -57,6 +59,7 @@ class _Access(enum.Flag):
     READ = enum.auto()
     WRITE = enum.auto()
     APPEND = enum.auto()
+    DATABASE = enum.auto()
 
 
 class View:
@@ -82,6 +85,7 @@ class View:
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
         self._accesses: dict[str, _Access] = {}
+        self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
         self._skipped: Final = {self._temporary, *RESERVED_PATHS, *layout.shared, *_list_mount_points()}
@@ -132,6 +136,9 @@ class View:
         self._accesses = {}
         try:
             yield
+        except BaseException as exc:
+            traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
+            raise
         finally:
             paths = self._find_touched()
             try:
@@ -139,8 +146,11 @@ class View:
                 self._save(changes, 0 if index is None else index + 1, started_ns)
                 if index is None:
                     self._keep({change.entry.path for change in changes})
-            finally:
+            except BaseException:
                 self._restore(paths)
+                raise
+            if paths:
+                self._undo([] if index is None else [change.entry for change in changes])
 
     def take_changes(self) -> bytes | None:
         """Return the path of an archive with the changes since the last call of this method, if there are any."""
@@ -157,10 +167,15 @@ class View:
             os.makedirs(os.path.dirname(link), exist_ok=True)
             if not os.path.lexists(link):
                 os.symlink(target, link)
-        for directory in (self.layout.directory, *map(os.path.dirname, self.layout.shared)):
-            os.makedirs(directory, exist_ok=True)
-        with contextlib.suppress(OSError):  # it is within a read-only directory
-            os.makedirs(self.layout.home, exist_ok=True)
+        for directory in (
+            self.layout.directory,
+            self.layout.home,
+            *self.layout.empty,
+            *map(os.path.dirname, self.layout.shared),
+        ):
+            with contextlib.suppress(OSError):  # it is within a read-only directory
+                os.makedirs(directory, exist_ok=True)
+        os.umask(0o022)
         os.environ["HOME"] = self.layout.home
         os.chdir(self.layout.directory)
 
@@ -169,13 +184,20 @@ class View:
             self._note_access(args[0], _read_flags(args[2]))
         elif event == "os.rename":
             self._note_access(args[1], _Access.WRITE)
+        elif event == "os.truncate":
+            file = os.path.realpath(f"/proc/self/fd/{args[0]}") if isinstance(args[0], int) else args[0]
+            self._note_access(file, _Access.READ | _Access.WRITE)
+        elif event == "os.remove":
+            self._note_access(args[0], _Access.WRITE)
         elif event == "sqlite3.connect":
-            self._note_access(args[0], _Access.READ | _Access.WRITE)
+            self._note_access(args[0], _Access.DATABASE)
 
     def _note_access(self, file: Any, access: _Access) -> None:
         with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
             path = self.layout.resolve(os.fsdecode(file))
             self._accesses[path] = self._accesses.get(path, _Access.UNKNOWN) | access
+            if access is _Access.DATABASE:
+                self._databases.add(path)
 
     def _list_upper(self) -> Stamps:
         return _list_stamps(self._upper, self.layout.shared, self._temporary.__eq__)
@@ -199,7 +221,8 @@ class View:
                 paths.update(_list_stamps(layer, [path]))
         self._find_open(stamps)
         # Writing to a memory map does not always change the time.
-        paths.update(path for path, access in self._accesses.items() if _Access.WRITE in access and path in stamps)
+        written = {path for path, access in self._accesses.items() if _Access.WRITE in access}
+        paths.update((written & stamps.keys()) - self._databases)
         return paths
 
     def _hides_lower_layers(self, path: str) -> bool:
@@ -263,6 +286,17 @@ class View:
         self._initialized = _read_update(Path(archive.name))
         self._overrides.update((stored.entry.path, stored) for stored in self._initialized)
 
+    def _undo(self, changes: Iterable[Entry]) -> None:
+        others = set()
+        for entry in changes:
+            old = self._find_original(entry.path)
+            if entry.action is Action.APPEND and entry.old_size_bytes and old and old.entry.mode == entry.mode:
+                os.truncate(entry.path, entry.old_size_bytes)
+                os.utime(entry.path, ns=(old.entry.modified_ns, old.entry.modified_ns))
+            else:
+                others.add(entry.path)
+        self._restore(others)
+
     def _restore(self, paths: Collection[str]) -> None:
         for path in sorted(paths):
             old = self._find_original(path)
@@ -270,26 +304,33 @@ class View:
             if old is None and new is not None and any(find_root(file, [path]) for file in self._open):
                 old = new._replace(entry=replace(new.entry, size_bytes=0))  # later writes to it must not get lost
             _replace(path, new, old)
-        if paths:
-            self._stamps = self._list_upper()
+        self._stamps = self._list_upper()
 
 
 def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Iterator[Stored]:
     path = new.entry.path
     old_bytes = 0 if old is None else old.entry.size_bytes
-    digest = None if old is None else digest_pieces(old.read())
     added_bytes = new.entry.size_bytes - old_bytes
-    is_continued = old is None or (added_bytes >= 0 and digest_pieces(read_file(path, 0, old_bytes)) == digest)
-    if old is not None and old.entry == new.entry and is_continued:
+    appended = replace(new.entry, action=Action.APPEND, size_bytes=added_bytes, old_size_bytes=old_bytes)
+    may_be_appended = added_bytes >= 0 and not access & (_Access.WRITE | _Access.DATABASE)
+    if may_be_appended and _Access.APPEND in access and (old is None or _has_same_tail(old, path)):
+        if old is None or old.entry != new.entry:
+            yield Stored(replace(appended, is_certain=True), path, old_bytes)
         return
-    # Any content continues an empty file, so that takes the evidence of how it was opened.
-    is_appended = _Access.APPEND in access or (old_bytes > 0 and added_bytes > 0)
-    if is_continued and is_appended and _Access.WRITE not in access:
-        entry = replace(new.entry, action=Action.APPEND, size_bytes=added_bytes, old_size_bytes=old_bytes)
-        yield Stored(replace(entry, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
-    else:
-        was_read = old is not None and _Access.READ in access
-        yield Stored(replace(new.entry, old_digest=digest, was_read=was_read), path)
+    digest = None if old is None else digest_pieces(old.read())
+    is_continued = added_bytes >= 0 and digest_pieces(read_file(path, 0, old_bytes)) == digest
+    if may_be_appended and is_continued and old_bytes and added_bytes:  # any content would continue an empty file
+        yield Stored(replace(appended, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
+    elif old is None or old.entry != new.entry or not is_continued:
+        was_read = _Access.DATABASE in access or (old is not None and _Access.READ in access)
+        yield Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == _Access.WRITE), path)
+
+
+def _has_same_tail(old: Stored, path: str) -> bool:
+    end = old.entry.size_bytes
+    start = max(0, end - TAIL_BYTES)
+    tail = Stored(replace(old.entry, size_bytes=end - start), old.source, old.offset + start)
+    return digest_pieces(tail.read()) == digest_tail(path, end)
 
 
 def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
@@ -311,6 +352,8 @@ def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
 def _read_flags(flags: int) -> _Access:
     if flags & os.O_APPEND:
         return _Access.APPEND
+    if flags & os.O_EXCL:
+        return _Access.READ | _Access.WRITE
     if flags & (os.O_WRONLY | os.O_TRUNC):
         return _Access.WRITE
     if flags & os.O_RDWR:

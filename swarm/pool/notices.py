@@ -45,6 +45,7 @@ class Notices:
 
     def __init__(self, remedies: Mapping[Kind, str] | None = None) -> None:
         self._remedies: Final = remedies or {}
+        self.suggested_paths: Final[set[str]] = set()
         self._messages: Final[set[str]] = set()
         self._packages: Final[set[str]] = set()
         self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
@@ -102,7 +103,13 @@ class Notices:
         for kind, names in new.items():
             action, remedy = _TEXTS[kind]
             ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
-            remedy = self._remedies.get(kind, remedy).replace("{path}", shell.quote(_choose_shared_path(names[0])))
+            remedy = self._remedies.get(kind, remedy)
+            if "{path}" in remedy:
+                path = shell.quote(_choose_shared_path(names[0]))
+                self.suggested_paths.add(path)
+                remedy = remedy.format(path=path)
+                if names[0].startswith((TEMPORARY, f"{tempfile.gettempdir()}/")):
+                    remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory instead."
             self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
 
 

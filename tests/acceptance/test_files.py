@@ -150,3 +150,30 @@ def test_a_dry_run_lists_code_and_files(caller):
         assert text in done.stdout, done.stderr
     assert len(list(caller.client.jobs())) == jobs
     assert not (caller.home / "results").exists()
+
+
+def test_unusual_writes_arrive_or_are_named(caller):
+    source = """
+def fail():
+    file = open("data/unclosed", "w")
+    file.write("rows")
+    raise ValueError
+def log():
+    with open("data/log", "a") as file:
+        print(os.urandom(4).hex(), file=file)
+os.mkdir("results")
+os.mkdir("data/.named")
+held = open("data/0/a/a")
+pool = multiprocessing.Pool(initializer=log)
+pool.apply_async(fail).wait()
+pool.starmap(log, [()] * 8, 1)
+pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
+pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
+pool.map(os.system, ["echo done >>data/equal"] * 2)
+"""
+    done = caller.run(SWARM, "python", "--files", "data", "--files", "data/.named", "-c", POOL + source)
+    files = read_files(caller)
+    assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
+    assert (caller.home / "data/private").stat().st_mode & 0o777 == 0o600
+    for text in ("results/lost", "replaced data/0/a/a, which the program has open", "the same change to data/equal"):
+        assert text in done.stderr

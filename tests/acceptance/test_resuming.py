@@ -15,7 +15,7 @@ from tests.acceptance.test_files import read_files
 from tests.acceptance.test_sent_code import Lab
 from tests.package_index import write_files
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("resuming")]
+pytestmark = pytest.mark.xdist_group("resuming")  # so that the swarm is started only once
 
 EDITED = """{report}
 import dataclasses, json, multiprocessing, os, pathlib

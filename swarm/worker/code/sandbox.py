@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from swarm.content.layout import CODE_LAYER, UPPER_LAYER, find_root
+from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
@@ -50,10 +50,17 @@ _ISOLATION: Final = (
     *("--die-with-parent", "--new-session", "--hostname", "sandbox", "--proc", "/proc", "--dev", "/dev"),
 )
 #: It runs in an outer namespace, because bubblewrap's own overlays need 0.11, and their size cannot be limited.
-_MOUNT_OVERLAY: Final = (
-    'PATH=/usr/bin:/bin mount -n -t overlay -o "userxattr,lowerdir=$0,upperdir=upper,workdir=work" overlay root'
-    ' && exec "$@"'
-)
+_MOUNT_OVERLAY: Final = """
+set -e
+mount -n -t tmpfs -o "size=$1" tmpfs "$2"
+mkdir "$2/root" "$2/upper" "$2/work"
+ln -s "$3" "$2/code"
+[ -z "$4" ] || ln -s "$4" "$2/snapshot"
+layers=lowerdir=code${4:+:snapshot},upperdir=upper,workdir=work
+(cd "$2" && exec mount -n -t overlay -o "userxattr,$layers" overlay root)
+shift 4
+exec "$@"
+"""
 _CHECK_TIMEOUT_S: Final = 60.0
 _WAIVER_HINT: Final = "to give requesters all of this user's access instead, add --sandbox off"
 
@@ -63,7 +70,7 @@ class Layers:
     """The parts of a writable root directory with a caller's layout.
 
     Attributes:
-        lower: The worker's directory for each of the sandbox's lower layers, uppermost first.
+        lower: The worker's directory for each of the sandbox's lower layers.
         mount_point: An empty directory.
         claimed: The caller's files and directories. They hide the worker's own.
     """
@@ -175,15 +182,10 @@ class Sandbox:
         return command
 
     def _mount_overlay(self, layers: Layers) -> list[str]:
-        top = layers.mount_point
         command = ["--unshare-user", "--uid", "0", "--gid", "0", "--cap-add", "ALL", "--die-with-parent"]
-        command += ["--dev-bind", "/", "/", *self._mount_scratch(top), "--chdir", str(top)]
-        for name in ("root", "upper", "work"):
-            command += ["--dir", str(top / name)]
-        names = [os.path.basename(layer) for layer in layers.lower]
-        for name, source in zip(names, layers.lower.values(), strict=True):
-            command += ["--ro-bind", str(source), str(top / name)]
-        return [*command, "/bin/sh", "-c", _MOUNT_OVERLAY, ":".join(names)]
+        command += ["--dev-bind", "/", "/", "--chdir", "/", "/bin/sh", "-c", _MOUNT_OVERLAY, "sh"]
+        lower = (layers.lower.get(layer, "") for layer in (CODE_LAYER, SNAPSHOT_LAYER))
+        return [*command, *map(str, (self.scratch_bytes, layers.mount_point, *lower))]
 
     def _mount_shared(self, path: str, claimed: Sequence[str]) -> Iterator[str]:
         """Yield the arguments that show one of the worker's paths, apart from its data and the claimed paths."""

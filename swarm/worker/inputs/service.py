@@ -86,7 +86,7 @@ class Inputs:
         with contextlib.suppress(msgspec.ValidationError):  # the root rejects a task that calls no function
             self._cache.check_size(sum(map(self._cache.measure, msgspec.convert(task.spec, Call).inputs)))
         if is_directory:
-            self._cache.check_size(ref.size_bytes * 3 // 2)  # the unpacked files need room too
+            self._cache.check_size(ref.size_bytes * 19 // 10)  # the unpacked files take about as much again
         source = RootSource(self._api, task.id, ref, self._requests)
         if ref.size_bytes > LEAF_BYTES or ref.cid in self._cache:  # otherwise, downloading its only block is the check
             await self._approve(task.job, source)

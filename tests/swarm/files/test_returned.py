@@ -164,3 +164,14 @@ def test_a_lack_of_space_changes_nothing(project, max_bytes):
     assert b"OSError" in done.stderr
     assert (files["a.txt"], files["log.txt"], files["from.txt"]) == (b"old", b"start", b"moved")
     assert not [name for name in files if name.startswith(".")]
+
+
+def test_deep_paths_count_with_their_directories(project):
+    with pytest.raises(SwarmError, match="more than 100,000 directories"):
+        project.receive(*(pack(f"{project.data}/{number}{'/a' * 80}") for number in range(2000)))
+
+
+def test_a_file_in_the_way_is_a_conflict(project):
+    with pytest.raises(SwarmError, match="so has another call"):
+        project.receive(pack(project.data / "0.txt", b"x"), pack(project.data / "a.txt/below", b"y"))
+    assert (read_tree(project.top), project.list_kept()) == (project.before, [b"x", b"y"])

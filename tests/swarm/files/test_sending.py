@@ -63,6 +63,7 @@ def test_private_files_stay_and_are_named(data):
         "notes.txt",
         "out",
         "alias",
+        ".gitignore",
         "loop",
     }
 
