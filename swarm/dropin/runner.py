@@ -212,7 +212,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 with watch_call(index, (args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
                     value = None if own_modules is None else pack(value)
-                    if view is not None and view.layout.shared:  # an array may map a file that is about to be restored
+                    # An array may map a shared file, which is about to be restored.
+                    if type(value) not in _NUMBERS and view is not None and view.layout.shared:
                         value = pickle.loads(pickle.dumps(value))  # noqa: S301
                 group.results.append(value)
             except BaseException as exc:

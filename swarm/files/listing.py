@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import stat
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from swarm.content.file_archive import Entry, build_entry
@@ -34,20 +35,25 @@ class Stamp(NamedTuple):
 
 
 DIRECTORY: Final = Stamp(stat.S_IFDIR)
+_STAMP_FIELDS: Final = operator.attrgetter("st_mode", "st_size", "st_mtime_ns", "st_ctime_ns", "st_ino")
 
 
 class Listing:
     """The shared files at or below some paths. A link counts as a copy of its target, if that is shared too.
+
+    Args:
+        earlier: The stamps of an earlier listing. Its unchanged files need no further checks.
 
     Attributes:
         stamps: The files and directories.
         withheld: The reason for each path that is not shared.
     """
 
-    def __init__(self, layout: Layout, paths: Iterable[str]) -> None:
+    def __init__(self, layout: Layout, paths: Iterable[str], earlier: Mapping[str, Stamp] | None = None) -> None:
         self.stamps: Final[dict[str, Stamp]] = {}
         self.withheld: Final[dict[str, str]] = {}
         self._layout: Final = layout
+        self._earlier: Final = earlier or {}
         for path in paths:
             self._add(path, os.path.basename(path), is_linked=False)
 
@@ -78,8 +84,7 @@ class Listing:
             status = os.stat(path)
             is_linked = True
         if stat.S_ISREG(status.st_mode):
-            stamp = Stamp(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
-            self.stamps[path] = stamp
+            self.stamps[path] = Stamp._make(_STAMP_FIELDS(status))
             return None
         if not stat.S_ISDIR(status.st_mode):
             return "it is not a regular file"
@@ -90,8 +95,17 @@ class Listing:
             message = f"with {path}, more than {MAX_MEMBERS:,} files and directories would be shared"
             raise ConfigurationError(message, hint="name only the directories that calls need")
         self.stamps[path] = DIRECTORY
-        for name in names:
-            self._add(f"{path}/{name}", name, is_linked=is_linked)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            for name in names:
+                member = f"{path}/{name}"
+                stamp = self._earlier.get(member)
+                if stamp is not None and _is_unchanged(stamp, name, descriptor):
+                    self.stamps[member] = stamp
+                else:
+                    self._add(member, name, is_linked=is_linked)
+        finally:
+            os.close(descriptor)
         return None
 
     def _is_shared(self, path: str) -> bool:
@@ -103,3 +117,10 @@ class Listing:
                 return False
             path = os.path.dirname(path)
         return True
+
+
+def _is_unchanged(stamp: Stamp, name: str, directory: int) -> bool:
+    try:
+        return stamp == _STAMP_FIELDS(os.lstat(name, dir_fd=directory))
+    except OSError:
+        return False

@@ -48,7 +48,7 @@ class Tracker:
         self.withheld: dict[str, str] = {}
         #: Gets each shared path that the program is about to write.
         self.on_write: Callable[[str], None] = lambda _: None
-        self._written: Final[set[str]] = set()
+        self._written: set[str] = set()
         self._recent: Final[collections.deque[str]] = collections.deque(maxlen=_RECENT_FILES)
         #: The paths that the calls of each map have changed.
         self._returned: Final[dict[object, set[str]]] = {}
@@ -66,7 +66,8 @@ class Tracker:
             map_key: Identifies the call's map, or is None. The calls of one map do not depend on each other.
             arguments: The call's arguments.
         """
-        written = {self._written.pop() for _ in range(len(self._written))}
+        written = self._written
+        self._written = set()
         for key in [key for key in self._returned if key is None or key != map_key]:
             written |= self._returned.pop(key)
         has_paused = time.monotonic() - self._checked_at > min(self._listing_s, _MAX_PAUSE_S)
@@ -74,7 +75,7 @@ class Tracker:
             self._maps.add(map_key)
             self._needs_listing = True
         changed: set[str] = set()
-        for path in {*written, *self._recent.copy(), *map(self.layout.resolve, iter_paths(arguments))}:
+        for path in {*written, *self._recent, *map(self.layout.resolve, iter_paths(arguments))}:
             changed |= self._check(path)
         if self._needs_listing:
             changed |= self.list_all()
@@ -88,9 +89,9 @@ class Tracker:
     def note_write(self, file: Any) -> None:
         path = self.layout.resolve(os.fsdecode(file))
         if find_root(path, self.layout.shared):
-            self._written.add(path)
-            self._recent.append(path)
             with LOCK:
+                self._written.add(path)
+                self._recent.append(path)
                 self.on_write(path)
 
     def note_returned(self, map_key: object, paths: Collection[str]) -> None:
@@ -100,9 +101,8 @@ class Tracker:
         """Update all of ``stamps``, and return the paths that have changed."""
         self._needs_listing = False
         started_at = time.monotonic()
-        listing = Listing(self.layout, self.layout.shared)
-        changed = {path for path, stamp in listing.stamps.items() if self.stamps.get(path) != stamp}
-        changed |= self.stamps.keys() - listing.stamps.keys()
+        listing = Listing(self.layout, self.layout.shared, self.stamps)
+        changed = {path for path, _ in listing.stamps.items() ^ self.stamps.items()}
         self.stamps = listing.stamps
         self.withheld = listing.withheld
         self._listing_s = time.monotonic() - started_at

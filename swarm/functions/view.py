@@ -140,17 +140,8 @@ class View:
             traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
             raise
         finally:
-            paths = self._find_touched()
-            try:
-                changes = [change for path in sorted(paths) for change in self._describe(path)]
-                self._save(changes, 0 if index is None else index + 1, started_ns)
-                if index is None:
-                    self._keep({change.entry.path for change in changes})
-            except BaseException:
-                self._restore(paths)
-                raise
-            if paths:
-                self._undo([] if index is None else [change.entry for change in changes])
+            if paths := self._find_touched():
+                self._finish_call(paths, index, started_ns)
 
     def take_changes(self) -> bytes | None:
         """Return the path of an archive with the changes since the last call of this method, if there are any."""
@@ -158,6 +149,19 @@ class View:
             return None
         self._has_changes = False
         return os.fsencode(self._changes_file)
+
+    def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
+        try:
+            changes = [change for path in sorted(paths) for change in self._describe(path)]
+            self._save(changes, 0 if index is None else index + 1, started_ns)
+        except BaseException:
+            self._restore(paths)
+            raise
+        if index is None:
+            self._keep({change.entry.path for change in changes})
+            self._stamps = self._list_upper()
+        else:
+            self._undo(change.entry for change in changes)
 
     def _lay_out(self) -> None:
         if not self._upper:
@@ -257,7 +261,7 @@ class View:
             yield Stored(Entry(old.entry.raw_path, Action.DELETE, old_digest=digest), path)
             old = None
         if new is not None and new.entry.action is Action.FILE:
-            yield from _describe_file(old, new, access)
+            yield from filter(None, [_describe_file(old, new, access)])
         elif new is not None and (old is None or old.entry != new.entry):
             yield new
 
@@ -307,23 +311,32 @@ class View:
         self._stamps = self._list_upper()
 
 
-def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Iterator[Stored]:
+def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Stored | None:
+    path = new.entry.path
+    if old is not None and old.entry == new.entry and digest_pieces(old.read()) == digest_pieces(new.read()):
+        return None
+    if not access & (_Access.WRITE | _Access.DATABASE) and (append := _describe_append(old, new, access)):
+        return append
+    digest = None if old is None else digest_pieces(old.read())
+    was_read = _Access.DATABASE in access or (old is not None and _Access.READ in access)
+    return Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == _Access.WRITE), path)
+
+
+def _describe_append(old: Stored | None, new: Stored, access: _Access) -> Stored | None:
     path = new.entry.path
     old_bytes = 0 if old is None else old.entry.size_bytes
-    added_bytes = new.entry.size_bytes - old_bytes
-    appended = replace(new.entry, action=Action.APPEND, size_bytes=added_bytes, old_size_bytes=old_bytes)
-    may_be_appended = added_bytes >= 0 and not access & (_Access.WRITE | _Access.DATABASE)
-    if may_be_appended and _Access.APPEND in access and (old is None or _has_same_tail(old, path)):
-        if old is None or old.entry != new.entry:
-            yield Stored(replace(appended, is_certain=True), path, old_bytes)
-        return
-    digest = None if old is None else digest_pieces(old.read())
-    is_continued = added_bytes >= 0 and digest_pieces(read_file(path, 0, old_bytes)) == digest
-    if may_be_appended and is_continued and old_bytes and added_bytes:  # any content would continue an empty file
-        yield Stored(replace(appended, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
-    elif old is None or old.entry != new.entry or not is_continued:
-        was_read = _Access.DATABASE in access or (old is not None and _Access.READ in access)
-        yield Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == _Access.WRITE), path)
+    if new.entry.size_bytes < old_bytes:
+        return None
+    entry = replace(
+        new.entry, action=Action.APPEND, size_bytes=new.entry.size_bytes - old_bytes, old_size_bytes=old_bytes
+    )
+    if _Access.APPEND in access and (old is None or _has_same_tail(old, path)):
+        return Stored(replace(entry, is_certain=True), path, old_bytes)
+    if old is None or not old_bytes or not entry.size_bytes:  # any content would continue an empty file
+        return None
+    if digest_pieces(read_file(path, 0, old_bytes)) != digest_pieces(old.read()):
+        return None
+    return Stored(replace(entry, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
 
 
 def _has_same_tail(old: Stored, path: str) -> bool:

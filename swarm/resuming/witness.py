@@ -122,8 +122,8 @@ class Witness:
         if _matters(path):
             self._note(kind, os.fsencode(path))
 
-    def _note_variable(self, _variables: object, key: str) -> None:
-        frame = None if self._index is None else find_caller()
+    def _note_variable(self, _variables: object, key: str | bytes) -> None:
+        frame = None if self._index is None or isinstance(key, bytes) else find_caller()  # observe() uses bytes
         if frame is not None and _matters(frame.f_code.co_filename) and get_package(frame) != "swarm":
             self._note("variable", os.fsencode(key))
 

@@ -92,7 +92,7 @@ class CodeLab:
 
     def _install_worker(self, owner: str) -> list[str]:
         """Give another user an environment with this one's packages, and return its ``swarm-worker`` command."""
-        self.scene.directory.chmod(0o755)  # bubblewrap reads the parents of a mount point
+        self.scene.directory.chmod(0o711)
         environment = self.scene.directory / "worker-environment"
         subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", environment], check=True)
         (environment / f"lib/python{OWN_PYTHON}/site-packages/project.pth").write_text(sysconfig.get_path("purelib"))

@@ -191,7 +191,11 @@ def test_secret_variables_are_recognized_by_their_names_and_within_others(monkey
     secrets = {"API_KEY_2": "a1b2c3d4e5", "GH_PAT": "f6a7b8c9d0", "LAB_URL": "https://lab.example/a1b2c3d4e5/"}
     for name, value in (secrets | {"SORT_KEY": "timestamp", "LAB_MODE": "fast"}).items():
         monkeypatch.setenv(name, value)
-    place = OtherMachines(Processes(max_workers=None, context=None, initializer=None, initargs=()), parse_options())
+    place = OtherMachines(
+        Processes(max_workers=None, context=None, initializer=None, initargs=()),
+        parse_options(),
+        SimpleNamespace(hash_seed=1),
+    )
     sent = place.read_settings()["variables"]
     assert sent["LAB_MODE"] == "fast"
     assert sent.keys().isdisjoint(secrets)
