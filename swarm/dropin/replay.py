@@ -76,7 +76,7 @@ class _EarlierJobs:
         for view in client.tasks(job=job):
             task = (job, view.meta.get(NUMBER_KEY, -1))
             self.tasks[task] = max(view.id, self.tasks.get(task, ""))  # it may have been repeated with more packages
-            if can_adopt and view.status is Status.ACTIVE:
+            if can_adopt and view.status == Status.ACTIVE:
                 self.running.add(task)
             elif view.status not in TERMINAL:
                 unfinished.add(task)

@@ -121,6 +121,7 @@ print(list(swarm.ProcessPoolExecutor(resume=True).map(wait, range(8))))
     first.wait()
     second = caller.start(sys.executable, "-c", source, PYTHONPATH=str(PROJECT))
     until(lambda: count("cancelled", job=job), "the cancellation")
+    until(lambda: count("pending"), "the new tasks")
     gate.touch()
     output, messages = second.communicate()
     assert output == f"{list(range(8))}\n", messages

@@ -209,7 +209,11 @@ def test_secret_variables_are_recognized_by_their_names_and_within_others(monkey
 def test_a_count_of_workers_describes_one_machine(count, expected):
     support = KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 16))
     run = SimpleNamespace(client=SimpleNamespace(kind_support=lambda *_, **__: support))
-    place = OtherMachines(Processes(max_workers=count, context=None, initializer=None, initargs=()), parse_options())
+    place = OtherMachines(
+        Processes(max_workers=count, context=None, initializer=None, initargs=()),
+        parse_options(),
+        SimpleNamespace(hash_seed=1),
+    )
     assert place.wait_for_processes(run) == expected
 
 
