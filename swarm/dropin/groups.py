@@ -9,6 +9,7 @@ import collections
 import functools
 import itertools
 import math
+import statistics
 import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import CancelledError, Future
@@ -44,6 +45,8 @@ _TASKS_PER_PROCESS: Final = 4
 _MAX_EXTRA_TASKS: Final = 1000
 #: A group may take this much longer than expected, so it gets that much less than an equal share of the waiting calls.
 _OVERRUN: Final = 1.5
+#: Sizes follow the median of this many tasks, which a slow worker or a new process does not move.
+_SAMPLES: Final = 15
 _MAX_CALLS: Final = 4000
 #: A process may idle for a round trip or two after each task.
 _ROUND_TRIPS_PER_GROUP: Final = 80
@@ -62,10 +65,12 @@ class Pace:
     call_s: float = 0.0
     max_calls: int = 1
     has_only_failed: bool = False
+    _samples: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=_SAMPLES))
 
     def record(self, sent: int, ran: int, took_s: float | None) -> None:
         if took_s:
-            self.call_s = (took_s / ran + (self.call_s or took_s / ran)) / 2
+            self._samples.append(took_s / ran)
+            self.call_s = statistics.median_low(self._samples)
         self.has_only_failed = not self.call_s
         self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, self.max_calls + _GROWTH * ran)
 

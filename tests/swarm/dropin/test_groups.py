@@ -1,0 +1,15 @@
+"""The sizes of automatic groups."""
+
+from swarm.dropin.groups import Pace
+
+
+def test_groups_follow_the_typical_duration_and_shrink_at_the_end():
+    pace = Pace()
+    assert pace.choose_size(100_000, 8, 0.05) == 1
+    for took_s in (1, 1, 1, 10):  # the last worker is slow
+        pace.record(100, 100, took_s)
+    assert [pace.choose_size(waiting, 8, 0.05) for waiting in (100_000, 1200, 10)] == [400, 100, 8]
+    assert pace.choose_size(100_000, 8, 0.0) == 10
+    for _ in range(8):
+        pace.record(400, 1, 60)
+    assert pace.choose_size(100_000, 8, 0.05) == 1
