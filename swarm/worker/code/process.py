@@ -225,7 +225,10 @@ class SandboxedProcess(GuestProcess):
         if self._root is None:
             return 0
         directories = SCRATCH if self._layers is None else ("/", SCRATCH[1])
-        usages = (os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in directories)
+        try:
+            usages = [os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in directories]
+        except OSError:  # the sandbox has ended, and its mounts are gone
+            return 0
         return sum((usage.f_blocks - usage.f_bfree) * usage.f_frsize for usage in usages)
 
     @property
