@@ -159,6 +159,8 @@ class Core:
 
     def terminate(self) -> None:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
+        if isinstance(sys.exception(), KeyboardInterrupt):  # the program may catch it
+            self._recorder.runs.is_interrupted = True
         self.scheduler.terminate()
         self.scheduler.wait()
 
@@ -191,7 +193,7 @@ class Core:
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
                 failures[index] = exc
                 continue
-            self._send_files(series, (args, kwargs))
+            self._send_files(series, (function, args, kwargs))
             context = self._find_context(function, parts[0])
             size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
             held_bytes += size_bytes
@@ -253,7 +255,7 @@ class Core:
         if self._place.is_fork:
             state.digest_globals()
         self._place.find_route(name, state, self._get_run())  # this completes the bundle
-        return self._recorder.define(name, list_dependencies(state, self._place, self._settings))
+        return self._recorder.define(name, list_dependencies(state, self._place, self._settings), state.generators)
 
     def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
         initializer = None

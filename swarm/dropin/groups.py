@@ -90,7 +90,6 @@ class Group:
     calls: list[Call]
     limit_s: float | None
     tasks: list[PendingCall] = attrs.field(factory=list)
-    stored: set[TaskId] = attrs.field(factory=set)
     is_decided: bool = False
 
     def start(self) -> None:
@@ -119,6 +118,7 @@ class Scheduler:
     def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher, recorder: Recorder) -> None:
         self._recorder: Final = recorder
         self._reserved = 0
+        self._is_cancelled = False
         self.held_bytes = 0
         self._added = 0
         self._finished = 0
@@ -140,6 +140,9 @@ class Scheduler:
             self._reserved += count
 
     def add(self, calls: Sequence[Call], *, is_reserved: bool = False) -> None:
+        if self._is_cancelled:
+            for call in calls:
+                call.receiver.withdraw()
         with self._lock:
             if is_reserved:
                 self._reserved -= len(calls)
@@ -166,6 +169,7 @@ class Scheduler:
     def close(self, *, cancel: bool = False) -> None:
         """Close the job after the last call. With ``cancel``, cancel those that do not count as running."""
         if cancel:
+            self._is_cancelled = True
             with self._lock:
                 calls = [*(call for group in self._groups for call in group.calls), *self._waiting]
             for call in reversed(calls):
@@ -285,8 +289,7 @@ class Scheduler:
     def _record_task(self, group: Group, task: TaskId) -> None:
         """Note that a group's calls have become a task. Its result may arrive before the root's receipt."""
         with self._lock:
-            if group in self._groups and task not in group.stored:
-                group.stored.add(task)
+            if group in self._groups:
                 first = group.tasks[0]
                 if len(group.tasks) > 1 and isinstance(first.route, SentPickledRoute) and first.task_id:
                     first.route.relay.originals[task] = first.task_id

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import hashlib
 import importlib
 import importlib.util
@@ -30,12 +31,14 @@ __all__: list[str] = []
 MAIN: Final = "__main__"
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 _CACHED_FUNCTION: Final = type(functools.cache(len))
-#: The positions of the file name and the first line among the arguments of ``CodeType``.
+#: Positions among the arguments of ``CodeType``.
+_CONSTANTS_INDEX: Final = 7
 _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
 #: It precedes 32 characters that may differ between runs without changing a result: a line number, or a class's ID.
 _VOLATILE: Final = "swarm-volatile:"
 _VOLATILE_BYTES: Final = _VOLATILE.encode()
+_MAX_DIGESTED_BYTES: Final = 10**9
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
     type(threading.Lock()): threading.Lock,
@@ -58,8 +61,15 @@ def _load_cloudpickle() -> Any:
 _Base: Any = _load_cloudpickle().Pickler
 
 
-class _Line(NamedTuple):
-    number: int
+class _Reduced(NamedTuple):
+    """A substitute that is loaded as the result of a call."""
+
+    function: Callable[[Any], object]
+    argument: object
+
+
+def _sort_set(constant: object) -> object:
+    return _Reduced(frozenset, sorted(constant, key=repr)) if type(constant) is frozenset else constant
 
 
 def _read_line(text: str) -> int:
@@ -69,16 +79,6 @@ def _read_line(text: str) -> int:
 def remove_volatile(data: bytes) -> bytes:
     """Return the part of a pickle that is the same in every run."""
     return re.sub(_VOLATILE_BYTES + rb"[0-9a-f]{32}", b"", data) if _VOLATILE_BYTES in data else data
-
-
-class Digester:
-    """A file that keeps only the digest of a pickle."""
-
-    def __init__(self) -> None:
-        self.hash: Final = hashlib.sha256()
-
-    def write(self, data: Any) -> None:
-        self.hash.update(remove_volatile(data) if type(data) is bytes else pickle.PickleBuffer(data).raw())
 
 
 class Pickler(_Base):  # type: ignore[misc]
@@ -91,7 +91,7 @@ class Pickler(_Base):  # type: ignore[misc]
     """
 
     def __init__(
-        self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: Digester | None = None
+        self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
     ) -> None:
         self._buffer: Final = io.BytesIO()
         self._known: Final = known
@@ -107,8 +107,8 @@ class Pickler(_Base):  # type: ignore[misc]
         return data
 
     def reducer_override(self, value: Any) -> Any:
-        if type(value) is _Line:
-            return _read_line, (f"{_VOLATILE}{value.number:032}",)
+        if type(value) is _Reduced:
+            return value.function, (value.argument,)
         if self._inspect is not None:
             self._inspect(value)
         kind = type(value)
@@ -134,7 +134,8 @@ class Pickler(_Base):  # type: ignore[misc]
             build, args = self.dispatch_table[CodeType](value)
             args = list(args)
             args[_FILENAME_INDEX] = value.co_filename
-            args[_FIRST_LINE_INDEX] = _Line(value.co_firstlineno)
+            args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{_VOLATILE}{value.co_firstlineno:032}")
+            args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)
         reduced = super().reducer_override(value)
         match reduced:
@@ -143,6 +144,47 @@ class Pickler(_Base):  # type: ignore[misc]
                 attributes.pop("__firstlineno__", None)
                 attributes.pop("__slotnames__", None)  # copyreg adds it when it first pickles an instance
         return reduced
+
+
+class _DigestingPickler(Pickler):
+    """A pickler that describes what a fork inherits. Its pickles are never loaded."""
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if type(value) is _CACHED_FUNCTION and value.cache_info().currsize:
+            return list, (), [one for one in gc.get_referents(value) if type(one) is dict]
+        if type(value).__name__ == "memmap" and value.filename:  # pickling would read all of it into memory
+            whole = value.base if type(value.base) is type(value) else value
+            offset = value.offset + value.ctypes.data - whole.ctypes.data
+            return list, (
+                value.filename,
+                os.stat(value.filename).st_ctime_ns,
+                offset,
+                value.shape,
+                value.strides,
+                value.dtype,
+            )
+        return reduced
+
+
+def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
+    """Return a value's digest without keeping its pickle. It is random if the value is too large or has no pickle."""
+    digest = hashlib.sha256()
+    size_bytes = 0
+
+    def write(data: Any) -> None:
+        nonlocal size_bytes
+        piece = remove_volatile(data) if type(data) is bytes else pickle.PickleBuffer(data).raw()
+        size_bytes += len(piece)
+        if size_bytes > _MAX_DIGESTED_BYTES:
+            raise OverflowError
+        digest.update(piece)
+
+    try:
+        _DigestingPickler(known, inspect, SimpleNamespace(write=write)).dump(value)
+    except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+        return os.urandom(digest.digest_size)
+    return digest.digest()
 
 
 class Pickled:

@@ -253,7 +253,9 @@ class ThisMachine(LocalSwarm):
         return read_settings(list_variables(())) | {"directory": os.getcwd(), "path": sys.path}
 
     def announce(self, layer: Layer, state: State) -> None:
-        pass
+        """Say nothing, but prevent reuse if a global cannot be pickled, because it may stand for any file."""
+        for name in layer.imported:
+            state.add_fingerprint(f"the global {name}", os.urandom(16))
 
     def list_sent_code(self) -> Iterable[Path]:
         return ()

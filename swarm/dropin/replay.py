@@ -17,7 +17,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.resuming import Recorder, count_reused, explain
 from swarm.dropin.routes import Outcomes
-from swarm.errors import ApiError
+from swarm.errors import ApiError, SwarmError
 from swarm.files.tracking import LOCK
 from swarm.jobs.runner import Run
 from swarm.model import TERMINAL, JobId, Status, TaskId
@@ -100,6 +100,7 @@ class Replay:
         self._changed: Final = threading.Condition()
         self._claims: list[Call] = []
         self._is_running = False
+        self._has_new_calls = False
         self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
         _earlier.load(run.client, recorder.runs.jobs, can_adopt=not self._is_local)
 
@@ -118,7 +119,11 @@ class Replay:
         adopted: list[Call] = []
         while True:
             with self._changed:
-                self._changed.wait_for(lambda: self._claims, _POLL_S)
+                has_paused = not self._changed.wait_for(lambda: self._claims, _POLL_S)
+            if has_paused and self._has_new_calls:  # the program has passed the end of the earlier runs
+                with contextlib.suppress(SwarmError):
+                    _earlier.cancel_unclaimed(self._client)
+            with self._changed:
                 calls = [*adopted, *self._claims]
                 self._claims = []
                 if not calls:
@@ -132,15 +137,17 @@ class Replay:
         unfinished = []
         try:
             _earlier.refresh(self._client)
+            running = set(_earlier.running)
             while calls and not self._scheduler.is_terminated:
-                if any(attempt.task in _earlier.running for attempt in calls[0].attempts):
-                    adopted.append(calls.popleft())
-                elif found := self._find_result(calls[0]):
-                    self._deliver(calls.popleft(), *found)
+                found = self._find_result(calls[0]) if calls[0].is_wanted else None
+                call = calls.popleft()
+                if found is not None:
+                    self._deliver(call, *found)
+                elif call.is_wanted and any(attempt.task in running for attempt in call.attempts):
+                    adopted.append(call)
                 else:
-                    unfinished.append(calls.popleft())
-            if not all(call.attempts for call in unfinished):  # the program has passed the end of the earlier runs
-                _earlier.cancel_unclaimed(self._client)
+                    unfinished.append(call)
+            self._has_new_calls |= not all(call.attempts for call in unfinished)
         except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
             if not self._scheduler.is_terminated:
                 explain(f"their results cannot be read ({exc})", calls[0].context.route.name if calls else None)
@@ -166,6 +173,8 @@ class Replay:
         return None
 
     def _fetch(self, call: Call, task: TaskKey) -> Outcomes | None:
+        if task in _earlier.running:
+            return None
         if task not in self._outcomes:
             self._outcomes[task] = None
             result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None

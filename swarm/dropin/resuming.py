@@ -30,7 +30,7 @@ _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
-_program: Final = SimpleNamespace(runs=None, trackers={}, submitted=0, reused=0, is_explained=False)
+_program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), submitted=0, reused=0, is_explained=False)
 
 
 def open_runs(*, is_resumed: bool) -> Runs:
@@ -47,7 +47,7 @@ def open_runs(*, is_resumed: bool) -> Runs:
     if is_resumed and not runs.is_resumed:
         explain("the program's first pool does not have resume=True")
     elif is_resumed and not runs.jobs:
-        explain("this script has not run in this directory in the last week")
+        explain("this command has not run in this directory in the last week")
     return runs
 
 
@@ -71,8 +71,9 @@ class Recorder:
         self._position: int | None = None
         self._has_results = False
 
-    def define(self, function: str, dependencies: dict[str, bytes]) -> bytes:
+    def define(self, function: str, dependencies: dict[str, bytes], generators: Collection[str]) -> bytes:
         """Record what a function's calls depend on, and return one digest for all of that."""
+        _program.generators.update(generators)
         definition = Defined(function, dependencies)
         self.runs.journal.add(definition)
         if self.is_resumed and (difference := self.runs.find_difference(definition)):
@@ -148,11 +149,17 @@ def _finish() -> None:
     error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
     with LOCK:
         runs.history.close()
-    is_early = isinstance(error, KeyboardInterrupt) and time.time_ns() - runs.opened_ns < _SECOND_THOUGHTS_NS
+    is_interrupted = runs.is_interrupted or isinstance(error, KeyboardInterrupt)
+    is_early = is_interrupted and time.time_ns() - runs.opened_ns < _SECOND_THOUGHTS_NS
     if is_early and runs.journal.follows_unfinished:
         runs.journal.discard()
-    elif error is None:
+    elif error is None and not is_interrupted:
         runs.journal.mark(is_finished=True)
+    if _program.generators and 0 < _program.reused < _program.submitted:
+        NOTICES.add(
+            f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"
+            "Give each call its own seed."
+        )
     if runs.is_resumed and _program.reused:
         NOTICES.add(
             f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."

@@ -209,7 +209,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 break
             try:
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
-                with watch_call(index, (args, kwargs)), (scope or contextlib.nullcontext)():
+                with watch_call(index, (function, args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
                     value = None if own_modules is None else pack(value)
                     # An array may map a shared file, which is about to be restored.

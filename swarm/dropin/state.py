@@ -15,7 +15,6 @@ import functools
 import hashlib
 import importlib.util
 import io
-import os
 import re
 import sys
 import threading
@@ -28,7 +27,15 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin import library_options, runner
-from swarm.dropin.pickling import MAIN, Digester, Pickled, Pickler, find_main_name, is_definition, remove_volatile
+from swarm.dropin.pickling import (
+    MAIN,
+    Pickled,
+    Pickler,
+    digest_inherited,
+    find_main_name,
+    is_definition,
+    remove_volatile,
+)
 from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
@@ -74,6 +81,7 @@ class State:
         own_modules: Those of them that belong to the program.
         names: The names that occur in the program's code among them.
         fingerprints: The digest of each value that they use, by its description.
+        generators: The globals among those that generate random numbers.
     """
 
     def __init__(self, check: Callable[[bytes, str], None], *, has_options: bool = True) -> None:
@@ -81,6 +89,7 @@ class State:
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
+        self.generators: Final[set[str]] = set()
         self._check: Final = check
         self._namespaces: Final = {name: dict(vars(sys.modules[name])) for name in list(sys.modules) if _is_own(name)}
         self._options: Final = library_options.read_options() if has_options else {}
@@ -146,13 +155,7 @@ class State:
         list(self._pickle_options())
 
     def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> None:
-        """Add a fingerprint without keeping the pickle. A value that cannot be pickled is never the same."""
-        digester = Digester()
-        try:
-            Pickler(known or self._namespaces[MAIN], self._inspect, digester).dump(value)
-        except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
-            digester.write(os.urandom(16))
-        self.fingerprints[description] = digester.hash.digest()
+        self.fingerprints[description] = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
 
     def list_loaded(self) -> set[str]:
         """Return the program's loaded modules, apart from the main one."""
@@ -249,6 +252,8 @@ class State:
     def _add_value(self, key: Global, value: object) -> None:
         if key not in self._visited:
             self._visited.add(key)
+            if type(value).__name__ in ("Generator", "Random", "RandomState"):
+                self.generators.add(str(key))
             self._pending.append((key, value))
 
     def _scan(self, value: Any) -> None:

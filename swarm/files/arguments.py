@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Iterator
 from pathlib import PurePath
@@ -23,6 +24,8 @@ def iter_paths(arguments: object) -> Iterator[str]:
             text = str(value)
             if len(text) < MAX_PATH_BYTES and text.isprintable():
                 yield text
+        elif kind is functools.partial and len(values) < _MAX_ARGUMENTS:
+            values.append((value.args, value.keywords))
         elif issubclass(kind, list | tuple | dict):
             members = value.values() if issubclass(kind, dict) else value
             values.extend(itertools.islice(members, _MAX_ARGUMENTS - len(values)))

@@ -26,8 +26,6 @@ from swarm.resuming.records import ABSENT, NOT_A_FILE, OUTSIDE, PROGRAM, RUN_SHI
 
 __all__: list[str] = []
 
-#: A killed program may have written a file for this long after its last record.
-_LAST_WRITE_NS: Final = 10**9
 _POSITION: Final = operator.attrgetter("position")
 
 
@@ -197,7 +195,7 @@ class History:
             if events[-1].identity is None:
                 identity = identify(path, math.inf)
                 is_new = len(events) == 1 and events[0].author == PROGRAM
-                is_own = is_new or identity.changed_ns < self._journal.ended_ns + _LAST_WRITE_NS
+                is_own = is_new or identity.changed_ns < self._journal.ended_ns
                 if is_own and identity.changed_ns < self._started_ns:
                     completed.append(Event(events[-1].position, path, events[-1].author, identity))
         self._save(completed)

@@ -20,6 +20,8 @@ __all__: list[str] = []
 _SUFFIX: Final = ".journal"
 #: A file with this suffix exists from a run's first result until it ends without an exception.
 _UNFINISHED: Final = ".unfinished"
+#: A killed program may have written a file for this long after its last record.
+_LAST_WRITE_NS: Final = 10**9
 
 _log = logging.getLogger("swarm.pool")
 
@@ -30,11 +32,11 @@ class Journal:
     Args:
         directory: The working directory in which the program started.
         arguments: Those of ``python``.
-        is_resumed: Continue the latest journal of this command, or else of its script.
+        is_resumed: Continue the latest journal of this command, or else an unfinished one of its script.
 
     Attributes:
         records: Those of the earlier runs.
-        ended_ns: The time of the last of them.
+        ended_ns: The time until which they may have written files.
         follows_unfinished: The previous run of this command did not finish, and is not being resumed.
     """
 
@@ -72,9 +74,13 @@ class Journal:
         ended = _list_ended(folder, command)
         same = [path for path in ended if path.name.startswith(command)]
         path = folder / f"{command}-{os.urandom(8).hex()}{_SUFFIX}"
-        if is_resumed and ended:
-            path = ended[0]
-            self.ended_ns = path.stat().st_mtime_ns
+        if is_resumed and (previous := _choose_previous(ended, command)):
+            if not same:
+                _log.warning("Resuming an unfinished run of this script that had other arguments.")
+                previous.with_suffix(_UNFINISHED).rename(path.with_suffix(_UNFINISHED))
+                previous = previous.rename(path)
+            path = previous
+            self.ended_ns = path.stat().st_mtime_ns + _LAST_WRITE_NS
             with path.open("r+b") as file:
                 self.records = list(read_records(file))
                 file.truncate(file.tell())
@@ -100,7 +106,8 @@ class Journal:
 def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
     """Return the hash seed of the run that would be resumed."""
     with contextlib.suppress(OSError):
-        for path in _list_ended(_open_folder(directory, arguments), _name(arguments))[:1]:
+        command = _name(arguments)
+        if path := _choose_previous(_list_ended(_open_folder(directory, arguments), command), command):
             with path.open("rb") as file:
                 if isinstance(first := next(read_records(file), None), Started):
                     return first.hash_seed
@@ -123,6 +130,10 @@ def _list_ended(folder: Path, command: str) -> list[Path]:
             if (status := path.stat()).st_size:
                 ranks[path] = (path.name.startswith(command), status.st_mtime_ns)
     return sorted(ranks, key=ranks.__getitem__, reverse=True)
+
+
+def _choose_previous(ended: Iterable[Path], command: str) -> Path | None:
+    return next((one for one in ended if one.name.startswith(command) or one.with_suffix(_UNFINISHED).exists()), None)
 
 
 def _delete(path: Path) -> None:

@@ -52,10 +52,10 @@ class LocalTasks:
         appended: A file to which each has appended, if there is one.
     """
 
-    def __init__(self, records: Iterable[Record], started_ns: int) -> None:
+    def __init__(self, records: Iterable[Record], ended_ns: int) -> None:
         self.outputs: Final[dict[bytes, _Output]] = {}
         self.appended: Final[dict[TaskKey, bytes]] = {}
-        self._started_ns: Final = started_ns
+        self._ended_ns: Final = ended_ns
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
         #: Each finished task's record, its run, and the number of its job's observations until then.
         self._tasks: Final[dict[TaskKey, tuple[Witnessed, int, int]]] = {}
@@ -136,4 +136,6 @@ class LocalTasks:
         present = identify(path, math.inf)
         if output.run > run and present != NOT_A_FILE:
             return False
-        return present.matches(output.identity) or (bool(output.writers) and 0 < present.changed_ns < self._started_ns)
+        if output.writers and 0 < present.changed_ns < self._ended_ns:
+            return present.size_bytes >= output.identity.size_bytes
+        return present.matches(output.identity)

@@ -56,6 +56,7 @@ class Runs:
     def __init__(self, *, is_resumed: bool) -> None:
         self.is_resumed: Final = is_resumed
         self.journal: Final = Journal(_DIRECTORY, sys.orig_argv[1:], is_resumed=is_resumed)
+        self.is_interrupted = False
         self.opened_ns: Final = time.time_ns()
         self.jobs: Final[set[str]] = set()
         self.delivered: Final[set[TaskKey]] = set()
@@ -70,7 +71,7 @@ class Runs:
         self.hash_seed: Final = self._choose_hash_seed()
         self.journal.add(Started(self.hash_seed, packages))
         self.history: Final = History(self.journal, run, STARTED_NS)
-        self.local_tasks: Final = LocalTasks(self.journal.records, STARTED_NS)
+        self.local_tasks: Final = LocalTasks(self.journal.records, min(self.journal.ended_ns, STARTED_NS))
         self.journal.records = []
 
     def take_call(self, key: bytes) -> EarlierCall | None:

@@ -15,6 +15,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from swarm.content.layout import find_root
 from swarm.files.arguments import iter_paths
 from swarm.functions.wrappers import find_caller, get_package, watch_method
 from swarm.resuming.records import (
@@ -36,7 +37,7 @@ _MAX_OUTPUT_BYTES: Final = 16_000_000
 _LIBRARY_NAMES: Final = ("/site-packages", "/dist-packages", os.path.dirname(os.__file__), "<frozen")
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
 _EVENTS: Final = frozenset(
-    {"open", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "sqlite3.connect"}
+    {"open", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "sqlite3.connect", "tempfile.mkdtemp"}
 )
 
 
@@ -53,6 +54,8 @@ class Witness:
         self._written: set[bytes] = set()
         self._output: dict[int, list[tuple[str, bytes]]] = {}
         self._output_bytes = 0
+        #: The directories that the current call has made for itself.
+        self._temporary: list[str] = []
         sys.addaudithook(self._audit)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
         for name in ("stdout", "stderr"):
@@ -77,6 +80,7 @@ class Witness:
     @contextlib.contextmanager
     def watch_call(self, index: int, arguments: object) -> Iterator[None]:
         self._index = index
+        self._temporary = []
         try:
             yield
         finally:
@@ -99,14 +103,25 @@ class Witness:
         if package == "swarm":
             return
         with contextlib.suppress(OSError, TypeError, ValueError):  # it is a descriptor, or the call itself will fail
-            if event in ("os.listdir", "os.scandir"):
-                if "importlib" not in package:
-                    self._note_path("directory", args[0] or os.curdir)
-            elif event == "open" and not args[2] & os.O_ACCMODE:
-                self._note_path("file", args[0])
-            else:
-                for file in args[: 2 if event == "os.rename" else 1]:
-                    self._note_write(file, is_appended=event == "open" and bool(args[2] & os.O_APPEND))
+            if "importlib" not in package or event == "open":
+                self._note_event(event, args)
+
+    def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
+        if event == "tempfile.mkdtemp":
+            self._temporary.append(os.path.abspath(os.fsdecode(args[0])))
+        elif event in ("os.listdir", "os.scandir"):
+            self._note_path("directory", args[0] or os.curdir)
+        elif event == "open" and not args[2] & os.O_ACCMODE:
+            self._note_path("file", args[0])
+        elif event == "sqlite3.connect":
+            path = os.fsdecode(args[0]).removeprefix("file:").partition("?")[0]
+            self._note_path("file", path)  # later calls may use the same connection
+            self._note_write(path, is_appended=False)
+        elif event == "open":
+            self._note_write(args[0], is_appended=bool(args[2] & os.O_APPEND))
+        elif args[-1] in (None, -1):  # otherwise, the path is relative to a descriptor
+            for file in args[: 2 if event == "os.rename" else 1]:
+                self._note_write(file, is_appended=False)
 
     def _note_write(self, file: Any, *, is_appended: bool) -> None:
         path = os.fsencode(os.path.realpath(file))
@@ -119,7 +134,7 @@ class Witness:
         path = os.path.abspath(os.fsdecode(file))
         if path.endswith(".pyc") and "/__pycache__/" in path:
             path = importlib.util.source_from_cache(path)
-        if _matters(path):
+        if _matters(path) and not find_root(path, self._temporary):
             self._note(kind, os.fsencode(path))
 
     def _note_variable(self, _variables: object, key: str | bytes) -> None:

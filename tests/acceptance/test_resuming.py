@@ -126,3 +126,25 @@ print(list(swarm.ProcessPoolExecutor(resume=True).map(wait, range(8))))
     output, messages = second.communicate()
     assert output == f"{list(range(8))}\n", messages
     assert f"Reused the results of {count('completed', job=job)} of 8 calls." in messages
+
+
+def test_a_fork_depends_on_its_caches_and_mapped_files_but_not_on_temporary_ones(caller):
+    source = """
+import functools, numpy, os, pathlib, swarm, tempfile
+@functools.cache
+def read(path):
+    return path.read_text()
+read(pathlib.Path("cached"))
+MAPPED = numpy.memmap("mapped", mode="r")
+def combine(bound, kind):
+    with tempfile.TemporaryDirectory() as directory:
+        os.system(f"cp {bound} {directory}/copy")
+        copy = pathlib.Path(directory, "copy").read_text()
+    return kind in {"a", "b", "c", "d"} and read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy
+print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
+"""
+    write_files(caller.home, dict.fromkeys(("cached", "mapped", "bound"), "0"))
+    for name, expected in (("first", "000"), ("other", "000"), ("cached", "100"), ("mapped", "110"), ("bound", "111")):
+        write_files(caller.home, {name: "1"})
+        done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
+        assert (done.stdout, "Reused" in done.stderr) == (f"{expected}\n", name == "other"), done.stderr
