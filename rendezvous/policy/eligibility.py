@@ -101,7 +101,7 @@ class Requirements:
         disputed: two workers saw different pages, so a trusted worker should fetch it next.
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
         prepaid: that worker has been paid for them, so they earn no further reward.
-        job: the job of the tasks, if a rule applies per job, or another local program has set them aside.
+        job: the job of the tasks, if a rule applies per job, or a worker that may not run them set them aside.
         has_urls: if False, no limit or rule for hosts applies.
         collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
             collateral may have them.
@@ -237,7 +237,11 @@ class OperatorRules:
 
 def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusal | None:
     """Reject a worker that does not support the task's kind, meet its requirements or accept its sender's code."""
-    return check_sender(requirements.kind, requirements.owner, facts) or check_capabilities(requirements, facts)
+    return (
+        check_sender(requirements.kind, requirements.owner, facts)
+        or check_capabilities(requirements, facts)
+        or check_wage(requirements.job, facts)
+    )
 
 
 def check_sender(kind: str, owner: str | None, facts: WorkerFacts) -> Refusal | None:
@@ -288,6 +292,13 @@ def check_reward(reward_wei: Wei, facts: WorkerFacts) -> Refusal | None:
     if facts.filter is None or reward_wei >= (minimum_wei := int(facts.filter.min_reward_wei)):
         return None
     return Refusal(RefusalCode.DECLINED, f"the reward is below this worker's --min-reward of {show_wei(minimum_wei)}")
+
+
+def check_wage(job: JobId | None, facts: WorkerFacts) -> Refusal | None:
+    """Reject a worker that has left a job."""
+    if facts.filter is None or job not in facts.filter.left_jobs:
+        return None
+    return Refusal(RefusalCode.DECLINED, "the job pays less per core-hour than this worker's --min-wage")
 
 
 def check_declined(requirements: Requirements, host: str, candidate: Candidate) -> Refusal | None:

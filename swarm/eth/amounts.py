@@ -60,3 +60,8 @@ def format_eth(wei: Wei | str) -> str:
     dropped = max(0, min(UNITS["eth"] - _PLACES, len(str(wei)) - _SIGNIFICANT_DIGITS))
     ether = Decimal(f"{round(wei, -dropped)}e-{UNITS['eth']}")
     return f"{ether:,f}".rstrip("0").removesuffix(".") + " eth"
+
+
+def compute_wage(reward_wei: Wei, core_s: float) -> Wei | None:
+    """Return the reward per core-hour, or None if no time was measured."""
+    return round(reward_wei * 3600 / core_s) if core_s >= 1e-6 else None

@@ -68,8 +68,13 @@ class FunctionExecutor:
             call = msgspec.convert(task.spec, Call)
         except msgspec.ValidationError as exc:
             raise TaskFailed(Reason.BAD_SPEC, f"the spec is not a call: {exc}") from exc
-        with self._children.admit_job(task).run(call.function):
-            return Execution(outcomes=(await self._run(call, task, tools),))
+        with self._children.admit_job(task).run(call.function) as activity:
+            if task.reward_wei is not None:
+                activity.reward_wei = int(task.reward_wei)
+                activity.presence.is_paid = activity.reward_wei > 0
+            outcome = await self._run(call, task, tools)
+            activity.presence.earned_wei += activity.reward_wei
+            return Execution(outcomes=(outcome,))
 
     @property
     def children(self) -> Children:

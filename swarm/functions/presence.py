@@ -15,6 +15,7 @@ from typing import Final, Literal
 import attrs
 import trio
 
+from swarm.eth.amounts import compute_wage
 from swarm.executors.base import TaskDeferred
 from swarm.functions.process import ChildProcess
 from swarm.model import JobId
@@ -47,6 +48,8 @@ class Activity:
     started_at: float = attrs.field(factory=trio.current_time)
     scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
     interruption: str = ""
+    reward_wei: int = 0
+    is_released: bool = False
 
     @property
     def core_s(self) -> float:
@@ -68,6 +71,7 @@ class Activity:
         self.presence.past_core_s += self.core_s
         self.process = None
         self.reserved_at = None
+        self.is_released = True
 
 
 @attrs.define(eq=False)
@@ -76,6 +80,7 @@ class Presence:
 
     Attributes:
         requester: None if the root has not named it.
+        is_paid: Whether its latest call has a reward, or None if the root does not say.
         cached: The keys of the inputs and workspaces that it has opened. Other jobs may share them.
         share: The cores that the root has given it. Its prefetched calls must not take those of other jobs.
     """
@@ -87,6 +92,8 @@ class Presence:
     has_code: bool = False
     downloaded_bytes: int = 0
     past_core_s: float = 0.0
+    earned_wei: int = 0
+    is_paid: bool | None = None
     active_at: float = attrs.field(factory=trio.current_time)
     share: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(math.inf))
 
@@ -94,6 +101,12 @@ class Presence:
     def core_s(self) -> float:
         """The core-seconds that its calls have reserved, including those that failed or are running."""
         return self.past_core_s + sum(activity.core_s for activity in self.activities)
+
+    @property
+    def wage_wei(self) -> int | None:
+        """The reward per core-hour, if its running calls succeeded now."""
+        running_wei = sum(one.reward_wei for one in self.activities if one.is_released or one.reserved_at is not None)
+        return compute_wage(self.earned_wei + running_wei, self.core_s)
 
     @contextlib.contextmanager
     def run(self, function: str, *, is_build: bool = False) -> Iterator[Activity]:

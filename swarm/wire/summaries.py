@@ -66,6 +66,8 @@ class CallSummary(Response, frozen=True, kw_only=True):
     omissions: tuple[str, ...] = ()
     #: The CID of each version of the code that the calls bring, newest first.
     bundles: tuple[str, ...] = ()
+    #: The reward per core-hour of the recent calls, if they have rewards.
+    wage_wei: str | None = None
 
 
 class SearchMatch(Response, frozen=True, kw_only=True):

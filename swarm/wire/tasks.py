@@ -212,6 +212,8 @@ class TaskBody(Response, frozen=True):
     arguments: bytes | None = None
     #: The requester of a call without code, which the worker shows to its owner.
     requester: str | None = None
+    #: The reward of a call. A root before 0.4.0 omits it.
+    reward_wei: WeiText | None = None
     #: The job's share of this worker's cores. Its further calls must wait, even while other cores are idle.
     job_cores: int | None = None
 

@@ -24,6 +24,7 @@ FUNCTION_FAILS: Final = "worker_fails_function"
 #: The code of a failure that is not final yet. Its hint is the same for all calls of a function.
 CALL_RETRIED: Final = "call_retried"
 
+MAX_LEFT_JOBS: Final = 256
 #: Names and stalls are shown in terminals, so control characters are excluded.
 WorkerName = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{1,64}$(?!\n)")]
 _Line = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f-\x9f]{0,500}$(?!\n)")]
@@ -38,6 +39,8 @@ class TaskFilter(Request, frozen=True):
     #: Takes precedence over ``allow_hosts``.
     deny_hosts: _Hosts = ()
     min_reward_wei: WeiText = "0"
+    #: The jobs that pay less than ``--min-wage``. Sent only after a grant with ``reward_wei``.
+    left_jobs: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=MAX_LEFT_JOBS)] = ()
 
     @property
     def has_host_rules(self) -> bool:

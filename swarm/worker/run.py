@@ -74,6 +74,7 @@ from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
 from swarm.worker.triage import Triage
+from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
 
 if TYPE_CHECKING:
@@ -335,6 +336,8 @@ async def work(
             settings, identity.directory, dispatch, stack, wall=wall, is_paused=means.is_paused, children=children
         )
         nursery.start_soon(duty.run)
+        if settings.min_wage_wei and children is not None:
+            nursery.start_soon(leave_underpaid_jobs, settings.min_wage_wei, children, machine, dispatch.stall)
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         if settings.runs_sent_code:

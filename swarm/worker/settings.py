@@ -234,6 +234,12 @@ class WorkerSettings:
         default=None,
         parse=amount_wei,
     )
+    min_wage_wei: int | None = setting(
+        "leave a job whose function calls pay less than this per core-hour, such as 0.001eth",
+        option="min-wage",
+        default=None,
+        parse=amount_wei,
+    )
     crawl: bool = setting(
         "take tasks that can fetch web pages, including those of plugins; if off, run only functions",
         default=True,

@@ -44,6 +44,7 @@ class JobStatus(msgspec.Struct, frozen=True, kw_only=True):
     processes: tuple[ProcessStatus, ...]
     disk_bytes: int
     downloaded_bytes: int
+    wage_wei: str | None = None
 
 
 class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,6 +96,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int | None = None
     disk_bytes: int = 0
     month_bytes: int | None = None
+    left_jobs: int = 0
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""
@@ -114,6 +116,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             receives_gossip=False,
             jobs=(),
             tasks_running=0,
+            left_jobs=0,
             memory_bytes=None,
         )
 

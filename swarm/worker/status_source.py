@@ -127,6 +127,7 @@ class StatusSource:
             version=__version__,
             jobs=() if children is None else tuple(self._list_jobs(children)),
             code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
+            left_jobs=len(self._machine.hello.filter.left_jobs) if self._machine.hello.filter else 0,
             tasks_running=self._machine.working,
             memory_bytes=children and sum(tree.memory_bytes for tree in children.watch.trees.values()),
             disk_bytes=self._cache.total_bytes + self._result_bytes(),
@@ -142,6 +143,9 @@ class StatusSource:
                     processes=processes,
                     disk_bytes=self._cache.measure_entries(presence.cached),
                     downloaded_bytes=presence.downloaded_bytes,
+                    wage_wei=str(wage_wei)
+                    if presence.is_paid and (wage_wei := presence.wage_wei) is not None
+                    else None,
                 )
 
     def _find_state(self) -> tuple[State, str | None, str | None]:
@@ -219,3 +223,5 @@ def _list_limits(settings: WorkerSettings, children: Children | None) -> Iterato
         yield f"{settings.hours} ({settings.hours.zone or 'local time'})"
     if settings.min_reward_wei:
         yield f"at least {show_wei(settings.min_reward_wei)} per task"
+    if settings.min_wage_wei:
+        yield f"at least {show_wei(settings.min_wage_wei)} per core-hour"

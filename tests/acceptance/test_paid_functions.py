@@ -81,6 +81,23 @@ def test_pool_warns_once_if_gas_exceeds_the_reward(scene: Scene, paid: Paid, cap
     assert 'with settle="channel", about' in warning
 
 
+def test_worker_with_a_minimum_wage_leaves_an_unpaid_job(scene: Scene, paid: Paid, tmp_path: Path, caplog) -> None:
+    root = scene.root(*paid.options)
+    start_workers(scene, root, "alice", SWARM_MIN_WAGE="1gwei")
+    with Client(root.url, root.operator_key) as client, swarm.Pool(client=client) as unpaid:
+        try:
+            left = unpaid.submit(square_after_kill, 2, str(tmp_path / "marker"))
+            until(lambda: "--min-wage" in caplog.text, "the pool's warning")
+            assert client.task(left.id).attempts == 0
+            with swarm.Pool(client=client, reward=f"{REWARD}wei") as pool:
+                assert pool.submit(square, 3).result(TEST_TIMEOUT_S) == 9
+        finally:
+            unpaid.shutdown(cancel_futures=True)
+    summary = root.api.call("GET", f"/v1/jobs/{pool.job}/calls").ok()
+    assert REWARD * 3600 / int(summary["wage_wei"]) == pytest.approx(summary["run_times"]["max_s"], abs=0.002)
+    assert "per core-hour" in root.api.read_page(f"/jobs/{pool.job}")
+
+
 def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path) -> None:
     root = scene.root(*paid.options)
     workers = start_workers(scene, root, "alice")

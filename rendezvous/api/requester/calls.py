@@ -86,6 +86,7 @@ def summarize_calls(
         errors=errors,
         omissions=tuple(omissions),
         bundles=tuple(bundles[:MAX_BUNDLES]),
+        wage_wei=None if attempts.wage_wei is None else str(attempts.wage_wei),
     )
 
 

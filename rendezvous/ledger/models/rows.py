@@ -250,6 +250,7 @@ def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
         attempt=row.attempts + 1,
         generation=row.funding_generation if signed else None,
         voucher_wei=row.reward_wei if row.offers_reward and row.on_channels else None,
+        reward_wei=row.reward_wei if row.requirements.rules.uses_process else None,
         trusts_rows=decoded.trusts_rows,
         is_isolated=decoded.is_isolated,
     )

@@ -19,6 +19,7 @@ from rendezvous.ledger.readers.hosts import MAX_COUNT
 from rendezvous.ledger.state.job_queues import DAY_S
 from swarm.content.call_text import format_call
 from swarm.content.calls import CODE_KIND, name_function
+from swarm.eth.amounts import compute_wage
 from swarm.model import Cid, JobId, Status, TaskId, Transition
 from swarm.wire import JobView
 
@@ -89,6 +90,7 @@ class JobAttempts:
     archived: int
     #: The number of recent calls of which only the last attempt was read, because of ``MAX_EVENTS``.
     abridged: int
+    wage_wei: int | None = None
 
 
 class ActiveCalls(NamedTuple):
@@ -182,6 +184,7 @@ class CallReader(Reader):
             started=started,
             archived=archived,
             abridged=abridged,
+            wage_wei=_measure_wage(rows),
         )
 
     def list_bundles(self, job: JobId, *, limit: int) -> list[Cid]:
@@ -241,7 +244,7 @@ class CallReader(Reader):
         """Return the rows of those tasks that are calls."""
         sql = """
             SELECT tasks.seq, tasks.id, status, granted_at, finished_at, reason, detail, events, last_event, address,
-                instance, demands.key, ran_s,
+                instance, demands.key, ran_s, reward_wei,
                 (SELECT body FROM task_bodies WHERE seq = tasks.seq AND length(body) <= :max_chars) AS body
             FROM tasks JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
             LEFT JOIN workers ON workers.n = tasks.worker
@@ -282,6 +285,15 @@ class CallReader(Reader):
         for row in followed:
             attempts += _pair_events(row, histories.get(row.seq, ()), now)
         return attempts, len(rows) - len(followed)
+
+
+def _measure_wage(rows: Sequence[Any]) -> int | None:
+    """Return the reward per core-hour of the paid calls that completed or failed."""
+    calls = [
+        row for row in rows if row.reward_wei != "0" and row.ran_s and row.status in (Status.COMPLETED, Status.FAILED)
+    ]
+    earned_wei = sum(int(row.reward_wei) for row in calls if row.status == Status.COMPLETED)
+    return compute_wage(earned_wei, sum(row.ran_s * decode_requirements(row.key).cores for row in calls))
 
 
 def _pair_events(row: Any, events: Sequence[Any], now: float) -> Iterator[CallAttempt]:

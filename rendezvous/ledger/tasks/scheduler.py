@@ -31,6 +31,7 @@ from rendezvous.policy.eligibility import (
     check_requirements,
     check_reward,
     check_vouchers,
+    check_wage,
 )
 from rendezvous.policy.resources import check_size
 from swarm.formatting.counts import number_of
@@ -345,7 +346,7 @@ class ReadyTasks:
         """Move a task whose pay this worker declines to a queue that it skips, and return whether it did."""
         facts = poll.op.facts
         minimum_wei = 0 if facts.filter is None else int(facts.filter.min_reward_wei)
-        if not minimum_wei and not facts.declines_vouchers:
+        if not (minimum_wei or facts.declines_vouchers or (facts.filter and facts.filter.left_jobs)):
             return False
         (row,) = self._tx.tasks([seq])
         if _check_pay(row, facts) is None:
@@ -355,6 +356,8 @@ class ReadyTasks:
         self.taken.add(seq)
         if int(row.reward_wei) < minimum_wei:
             self._tx.hosts.place_now(row, pays_below_wei=minimum_wei)
+        elif check_wage(row.job_id, facts):
+            self._tx.hosts.place_now(row, job=row.job_id)
         else:
             self._tx.hosts.place_now(row, pays_vouchers=True)
         return True
@@ -366,6 +369,7 @@ def _is_full(claimant: Claimant, requirements: Requirements) -> bool:
         are_plugins_full(limits, requirements.kind, claimant.plugins_held)
         or check_calls(limits, is_call=requirements.rules.uses_process, held=claimant.calls_held)
         or (requirements.rules.uses_process and claimant.shares.must_wait(requirements))
+        or check_wage(requirements.job, claimant.poll.op.facts)
         or check_max_per_worker(requirements.max_per_worker, held=claimant.held_by_job[requirements.job])
         or is_browser_full(limits, requirements.requires.labels, claimant.renders_held)
     )
@@ -378,6 +382,6 @@ def _name_size(requirements: Requirements) -> tuple[object, ...]:
 
 def _check_pay(row: TaskRow, facts: WorkerFacts) -> Refusal | None:
     """Reject a worker that declines the amount or the form of a task's reward."""
-    if refusal := check_reward(int(row.reward_wei), facts):
+    if refusal := check_reward(int(row.reward_wei), facts) or check_wage(row.job_id, facts):
         return refusal
     return check_vouchers(facts) if row.on_channels and row.reward_wei != "0" else None

@@ -169,6 +169,7 @@ def show(id_: str | None, as_json: bool) -> None:
         pairs += [("workers", "trusted only" if job.trusted_only else None)]
         if job.cost is not None:
             pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
+        pairs += [("wage", summary.wage_wei and f"{format_eth(summary.wage_wei)} per core-hour of finished calls")]
         pairs += [("size", format_size(job.size_bytes)), ("run time", calls.describe_run_times(summary.run_times))]
         print_pairs([*pairs, *calls.describe_bundles(summary)])
         calls.print_summary(summary)

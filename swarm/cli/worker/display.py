@@ -154,9 +154,13 @@ def describe_usage(status: WorkerStatus) -> Iterator[str]:
     """Say whose code the worker accepts, and what each job and the whole worker use."""
     if status.code_senders:
         yield f"It accepts code from {', '.join(status.code_senders)}."
+    if status.left_jobs:
+        yield f"It has left {number_of(status.left_jobs, 'job')} that paid less than --min-wage."
     for job in status.jobs:
         name = escape_line(f"{shorten_id(job.job)} of {job.requester or 'an unnamed requester'}")
         yield f"Job {name}: {format_bytes(job.disk_bytes)} of disk, {format_bytes(job.downloaded_bytes)} downloaded"
+        if job.wage_wei is not None:
+            yield f"  pays {format_eth(job.wage_wei)} per core-hour, if its calls succeed now"
         for process in job.processes:
             if process.state != "waiting":
                 yield f"  {_describe_process(process)}"

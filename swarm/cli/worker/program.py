@@ -100,6 +100,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "allow_hosts",
         "deny_hosts",
         "min_reward_wei",
+        "min_wage_wei",
     ),
     "Crawling": (
         "crawl",

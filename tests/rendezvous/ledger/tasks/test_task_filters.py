@@ -68,6 +68,15 @@ def test_each_minimum_reward_gets_the_tasks_that_meet_it(world: World) -> None:
     assert [lease.task for lease in world.claim(BOB, 3, facts=filtered(min_reward_wei="5"))] == [low]
 
 
+def test_worker_gets_no_tasks_of_a_job_that_it_has_left(world: World) -> None:
+    left, other = world.submit_one(), world.submit_one()
+    alice = filtered(left_jobs=(world.task(left).job,))
+
+    assert [lease.task for lease in world.claim(ALICE, 2, facts=alice)] == [other]
+    assert world.claim(ALICE, facts=alice) == []
+    assert [lease.task for lease in world.claim(BOB)] == [left]
+
+
 def test_task_with_a_declined_redirect_waits_for_another_worker(world: World) -> None:
     task = world.submit_one(max_attempts=1)
 

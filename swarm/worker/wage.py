@@ -1,0 +1,54 @@
+"""The owner's minimum reward per core-hour."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+import trio
+from msgspec.structs import replace
+
+from swarm.functions.children import Children
+from swarm.functions.presence import Presence
+from swarm.wire.workers import MAX_LEFT_JOBS, Stall, TaskFilter
+from swarm.worker.leasing.state_machine import StateMachine
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+CHECK_INTERVAL_S: Final = 1.0
+#: The time on each of its cores before a paid job is judged, because its first calls may load a model.
+TRIAL_S: Final = 60.0
+_OLD_ROOT: Final = Stall(
+    code="wage_unknown",
+    message="the root is too old for --min-wage",
+    hint="upgrade the root or omit that option, and restart the worker",
+)
+
+
+def is_underpaid(presence: Presence, minimum_wei: int) -> bool:
+    if not presence.is_paid:
+        return True
+    cores = sum(one.resources.cores for one in presence.activities if one.reserved_at is not None)
+    return presence.core_s >= TRIAL_S * max(1, cores) and (presence.wage_wei or 0) < minimum_wei
+
+
+async def leave_underpaid_jobs(
+    minimum_wei: int, children: Children, machine: StateMachine, stall: Callable[[str, Stall], None]
+) -> None:
+    """End the jobs that pay too little, and ask the root for no more of their calls. Runs until cancelled."""
+    while True:
+        await trio.sleep(CHECK_INTERVAL_S)
+        for job, presence in list(children.jobs.items()):
+            rules = machine.hello.filter or TaskFilter()
+            if presence.is_paid is None:
+                stall(_OLD_ROOT.message, _OLD_ROOT)
+            elif job not in rules.left_jobs:
+                if not is_underpaid(presence, minimum_wei):
+                    continue
+                log.warning("job_left", job=job, wage_wei=str(presence.wage_wei or 0), min_wage_wei=str(minimum_wei))
+                rules = replace(rules, left_jobs=(*rules.left_jobs, job)[-MAX_LEFT_JOBS:])
+                machine.hello = replace(machine.hello, filter=rules)
+            await children.end_job(job, "the job pays less than this worker's --min-wage")

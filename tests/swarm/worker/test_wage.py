@@ -1,0 +1,22 @@
+"""The reward per core-hour that a worker measures."""
+
+import pytest
+import trio
+
+from swarm.functions.presence import Presence
+from swarm.wire.workers import Resources
+from swarm.worker.wage import is_underpaid
+
+
+@pytest.mark.parametrize(
+    ("cores", "ran_s", "failed_s", "wage_wei", "is_left"),
+    [(1, 90, 0, 40, False), (4, 90, 0, 10, True), (4, 45, 0, 20, False), (1, 90, 90, 20, True)],
+)
+async def test_wage_counts_cores_and_failed_calls(autojump_clock, *, cores, ran_s, failed_s, wage_wei, is_left):
+    presence = Presence("job", "alice", is_paid=True, past_core_s=failed_s)
+    with presence.run("f") as running, presence.run("f") as waiting:
+        running.reward_wei = waiting.reward_wei = 1
+        running.resources, running.reserved_at = Resources(cores=cores), trio.current_time()
+        await trio.sleep(ran_s)
+
+        assert (presence.wage_wei, is_underpaid(presence, 30)) == (wage_wei, is_left)
