@@ -34,7 +34,7 @@ async def find_retries(server: ApiServer, job: JobId) -> tuple[Stall, ...]:
         Stall(
             code=CALL_RETRIED,
             message=to_line(f"a call failed on worker {_name(server, worker)}: {split_traceback(error)[0]}"),
-            hint=to_line(f"{function}() is repeated on another worker, as soon as one is free"),
+            hint=to_line(f"{function}() will be retried on another worker"),
         )
         for function, (worker, error) in retries.items()
     )

@@ -19,6 +19,7 @@ from rendezvous.dashboard.sites import list_active_sites
 from rendezvous.fleet.cores import Cores
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.state.job_queues import USAGE_DAYS
 from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, Status
 from swarm.wire import JobView
@@ -26,7 +27,6 @@ from swarm.wire import JobView
 MAX_JOBS: Final = 8
 MAX_SITES: Final = 8
 MAX_WORKERS: Final = 8
-USAGE_DAYS: Final = 30
 #: Urgent problems lead the page, so only a few are expanded.
 MAX_PROBLEMS: Final = 3
 MAX_LISTED_PROBLEMS: Final = 12

@@ -379,7 +379,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
 
 def _is_stranded(tx: Transaction, row: TaskRow) -> bool:
     is_running_call = row.status is Status.ACTIVE and row.requirements.rules.survives_outages
-    return is_running_call and not tx.fleet.is_live(row.holder, now=tx.now)
+    return is_running_call and tx.fleet.is_offline(row.holder, now=tx.now)
 
 
 def _actor(owner: str | None) -> Actor:

@@ -50,6 +50,7 @@ from rendezvous.ledger.tasks.cookies import SaveCookies, prefetch_cookies, save_
 from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
+from rendezvous.policy.leases import REARM_S
 from swarm.errors import LedgerUnavailable
 from swarm.model import CRAWL_KIND, TaskId
 from swarm.process.lazy import lazy_function
@@ -295,6 +296,8 @@ class LedgerCore:
         if self.timekeeper is not None:
             counters = self.timekeeper.synchronise(self._connection, counters, on_step=self._fleet.shift)
             now = self.timekeeper.clock()
+        if self._fleet.reconnect_by is None:
+            self._fleet.reconnect_by = now + REARM_S
         tx = Transaction(
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )

@@ -13,13 +13,16 @@ from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.code_senders import fail_denied_tasks
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import expire, expire_lease, reconsider_passed_over
 from rendezvous.ledger.tasks.renewals import restart_call_leases
 from rendezvous.ledger.tasks.request_options import delete_finished_secrets
 from rendezvous.policy.affinity import SESSION_IDLE_S
+from rendezvous.policy.faults import SCOPE_SEPARATOR
 from rendezvous.policy.leases import MAX_SAMPLES, REARM_S, RESTORED_REARM_S
 from rendezvous.policy.spot_checks import WINDOW_S
+from swarm.content.calls import KIND_PREFIX
 from swarm.model import Actor, Status, Transition
 
 __all__ = ["rearm", "sweep"]
@@ -61,6 +64,13 @@ PURGE_INVITES: Final = Sql("DELETE FROM invites WHERE expires_at < :before")
 PURGE_RECORDS: Final = Sql("""
     DELETE FROM records WHERE changed_at < :before AND coalesce(quarantined_until, 0) < :now
 """)
+#: Fault scopes are stored as hosts. The range avoids a scan, and contains ``KIND_PREFIX`` in any collation.
+_PURGE_SCOPES: Final = Sql("""
+    DELETE FROM hosts WHERE host > 'fn' AND host < 'fo' AND host LIKE :scope
+        AND NOT EXISTS (SELECT 1 FROM records WHERE records.host = hosts.n)
+        AND NOT EXISTS (SELECT 1 FROM lanes WHERE lanes.host = hosts.n)
+""")
+_PURGE_CORE_USAGE: Final = Sql("DELETE FROM core_usage WHERE day <= :day")
 PURGE_FLAGS: Final = Sql("DELETE FROM egress WHERE until < :before")
 PURGE_FIRST_RESULTS: Final = Sql("DELETE FROM first_results WHERE at < :before")
 PURGE_FAILED_SPOT_CHECKS: Final = Sql("DELETE FROM refutations WHERE at < :before")
@@ -126,6 +136,8 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         (PURGE_COMPARISONS, WINDOW_S),
     ):
         tx.db.write(statement, [{"before": confirmed - retention_s, "now": confirmed}])
+    tx.db.write(_PURGE_SCOPES, [{"scope": f"{KIND_PREFIX}%{SCOPE_SEPARATOR}%"}])
+    tx.db.write(_PURGE_CORE_USAGE, [{"day": int(confirmed // DAY_S) - USAGE_DAYS}])
     tx.db.write(HALVE_DURATIONS, [{"max_samples": MAX_SAMPLES}])
     tx.fleet.evict_silent(now=tx.now)
     _save_version_counts(tx)
@@ -156,4 +168,5 @@ def rearm(tx: Transaction) -> int:
     restart_call_leases(tx)
     tx.clear_task_cache()
     was_restored = tx.now - tx.counter(TERM) < RESTORED_S
-    return tx.db.run(REARM, until=tx.now + (REARM_S if not was_restored else RESTORED_REARM_S))
+    tx.fleet.reconnect_by = tx.now + (RESTORED_REARM_S if was_restored else REARM_S)
+    return tx.db.run(REARM, until=tx.fleet.reconnect_by)

@@ -2,7 +2,7 @@
 
 A worker has a state in each *scope*: one function of one requester, so that no requester can affect another's calls.
 Failing is fast, so a broken worker would take most of the queue. It is therefore limited to occasional *probes* while a
-better worker is online, however busy that is.
+better worker is online, even a busy one.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ MAX_FAILURES_IF_CLEARED: Final = 20
 #: The bounds of the interval between probes. Between them, it is the time for which the worker has been failing.
 MIN_PROBE_INTERVAL_S: Final = 2.0
 MAX_PROBE_INTERVAL_S: Final = 60.0
+#: The time for which calls wait for a worker that is occupied with other functions, and has never completed theirs.
+MAX_UNPROVEN_WAIT_S: Final = 600.0
 #: Neither a host nor a kind contains this.
 SCOPE_SEPARATOR: Final = "/"
 
@@ -70,6 +72,8 @@ class FaultRecord:
     blamed_until: float | None = None
     #: Completes a sentence that starts with the worker's name.
     blame: str | None = None
+    #: The operator who ordered the quarantine, if any.
+    blamed_by: str | None = None
 
     @classmethod
     def decode(cls, stored: HostRecord, *, now: float) -> FaultRecord:
@@ -78,6 +82,7 @@ class FaultRecord:
             record.state = State.BLAMED
             record.blamed_until = stored.quarantined_until
             record.blame = stored.quarantined_why
+            record.blamed_by = stored.quarantined_by
         elif stored.held_until is not None:
             record.state = State.RETESTED if stored.careful else State.SUSPECTED
         elif stored.quarantines:
@@ -91,6 +96,7 @@ class FaultRecord:
             held_until=self.probe_at if self.is_probed else None,
             careful=self.state is State.RETESTED,
             quarantined_until=self.blamed_until if self.is_blamed else None,
+            quarantined_by=self.blamed_by,
             quarantined_why=self.blame,
             quarantines=int(self.state in (State.CLEARED, State.BLAMED)),
         )
@@ -120,6 +126,8 @@ class FaultRecord:
 
     def is_in_streak(self, failed_at: float, *, is_flaky: bool) -> bool:
         """Return whether a failure is evidence. If healthy workers fail too, the streak must be twice as long."""
+        if not self.failures or self.blamed_by is not None:  # an operator's quarantine keeps its own end and reason
+            return False
         if is_flaky and not self.is_blamed and len(self.failures) < 2 * MAX_FAILURES:
             return False
         if self.state is State.RETESTED:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,6 +35,8 @@ _LASTING: Final = _MISSING | {
 }
 #: The number of checks for which a finished call's result may be on its way.
 MAX_DELIVERY_CHECKS: Final = 30
+#: Leaves room for a prefix on a terminal of 80 columns.
+_NOTICE_WIDTH: Final = 70
 
 _log = logging.getLogger("swarm.pool")
 
@@ -116,7 +119,7 @@ class Watcher:
             subject = fault.hint if fault.code == CALL_RETRIED else fault.message
             if subject not in self._faults:
                 self._faults.add(subject)
-                _log.warning("%s", escape_text(f"{fault.message}; {fault.hint}"))
+                _log.warning("%s", _format_fault(fault))
 
     def _explain(self, call: PendingCall, why: Mapping[str, Any], stalls: Sequence[Stall]) -> str | None:
         """Explain why no worker takes a pending call. Return None if one will, or if a stall gives the reason."""
@@ -134,6 +137,16 @@ class Watcher:
             return f"Calls of {call.route.name}() are waiting: {why['message']}."
         unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None
         return call.route.describe_no_worker(call.definition, self._labels, unmet)
+
+
+def _format_fault(fault: Stall) -> str:
+    if fault.code != CALL_RETRIED:
+        return escape_text(f"{fault.message}; {fault.hint}")
+    message = escape_line(fault.message[:1].upper() + fault.message[1:])
+    wrapped = textwrap.fill(
+        message, _NOTICE_WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
+    )
+    return f"{wrapped}\n{escape_line(fault.hint)}."
 
 
 def _read_differences(result: Result) -> tuple[str, ...]:

@@ -26,6 +26,8 @@ from swarm.model import JobId
 __all__: list[str] = []
 
 DAY_S: Final = 86_400
+#: The period for which core time is kept and shown.
+USAGE_DAYS: Final = 30
 
 _JOBS: Final = Sql("""
     SELECT jobs.owner, coalesce(requesters.turn_s, 0), max_cores, n, jobs.id, coalesce(jobs.turn_s, created_at),

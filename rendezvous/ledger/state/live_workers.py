@@ -44,8 +44,10 @@ class LiveWorkers:
         self.room_keepers: Final = RoomKeepers()
         #: Each worker's accepted results since its budget last changed or the root started.
         self.accepted: Final[dict[int, int]] = {}
-        #: The (job, fault scope, worker) of recent results.
-        self.proven: Final[LRUCache[tuple[int, str, int], bool]] = LRUCache(_MAX_PROVEN)
+        #: The (job, fault scope, worker) of recent results. Each is also stored with None, which means any job.
+        self.proven: Final[LRUCache[tuple[int | None, str | None, WorkerRef], bool]] = LRUCache(_MAX_PROVEN)
+        #: The time by which workers should have reconnected after this root's start or last stall.
+        self.reconnect_by: float | None = None
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
         #: sweep are lost on exit.
         self.tally: dict[tuple[str, str, str], list[int]] = {}
@@ -78,6 +80,8 @@ class LiveWorkers:
     def shift(self, by_s: float) -> None:
         """Adjust to a jump of ledger time."""
         self._last_polls = {ref: (facts, at + by_s) for ref, (facts, at) in self._last_polls.items()}
+        if self.reconnect_by is not None:
+            self.reconnect_by += by_s
         self.leases_s.clear()
         self.other_work = None
 
@@ -103,8 +107,11 @@ class LiveWorkers:
                 counts = self.tally[key] = [0, 0]
             counts[0 if done else 1] += 1
 
-    def is_live(self, worker: WorkerRef | None, *, now: float) -> bool:
-        return worker in self._last_polls and now - self._last_polls[worker][1] <= LIVE_S
+    def is_offline(self, worker: WorkerRef | None, *, now: float) -> bool:
+        """Return whether a worker is silent, although it has had time to reconnect."""
+        if self.reconnect_by is None or now < self.reconnect_by:
+            return False
+        return worker not in self._last_polls or now - self._last_polls[worker][1] > LIVE_S
 
     def eligible(self, requirements: Requirements, *, now: float) -> list[WorkerRef]:
         """Return the live workers that meet the requirements."""

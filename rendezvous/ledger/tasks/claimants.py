@@ -20,7 +20,7 @@ from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
-from rendezvous.ledger.tasks.faults import check_faults, has_other_worker, is_suspected
+from rendezvous.ledger.tasks.faults import check_faults, has_better_worker, is_suspected
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
@@ -257,7 +257,8 @@ class Claimants:
             rules=tx.rule_cache.rules,
             job=job,
             contexts=tx.rule_cache.contexts(requirements),
-            has_other_worker=poll.worker.n in requirements.passed_over and self._has_other_worker(requirements, host),
+            has_other_worker=poll.worker.n in requirements.passed_over
+            and self._has_other_worker(poll, requirements, host),
             has_cleaner_worker=requirements.from_quarantine
             and host is not None
             and self._has_cleaner_worker(poll, requirements, host.n),
@@ -279,11 +280,11 @@ class Claimants:
             return False
         return bool(self._holders.get((host, poll.op.facts.prefix), set()) - {poll.worker.n})
 
-    def _has_other_worker(self, requirements: Requirements, host: HostState | None) -> bool:
+    def _has_other_worker(self, poll: PollState, requirements: Requirements, host: HostState | None) -> bool:
         """Return whether a live worker that is neither passed over nor banned meets the requirements."""
         tx = self._tx
         if requirements.fault_scope is not None:
-            return has_other_worker(tx, requirements)
+            return has_better_worker(tx, poll.worker.n, requirements)
         tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
         excluded = tried | tx.rule_cache.list_excluded(requirements)
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem
-from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, task_body
+from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, decode_requirements, task_body
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY
 from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.faults import MAX_PROBE_INTERVAL_S, Event, FaultRecord
+from rendezvous.policy.faults import MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S, Event, FaultRecord
 from rendezvous.policy.hours import check_hours
 from rendezvous.policy.quarantine import QUARANTINE_S, WINDOW_S
 from rendezvous.policy.versions import check_approved
 from swarm.content.call_reports import INPUT_TOO_LARGE
-from swarm.model import Actor, Reason, Refusal
+from swarm.model import Actor, Reason, Refusal, RefusalCode
 from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line
 
 __all__: list[str] = []
@@ -29,27 +29,79 @@ __all__: list[str] = []
 _OTHER_FAILURES: Final = Sql("""
     SELECT held_until FROM records WHERE host = :host AND worker <> :worker AND changed_at > :since
 """)
+_LATEST_GRANTS: Final = Sql("""
+    SELECT demands.key, max(granted_at) FROM tasks
+    JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
+    WHERE tasks.worker = :worker AND tasks.status = 'active' GROUP BY demands.n
+""")
+_AWAITS_PROVEN: Final = Refusal(RefusalCode.PASSED_OVER, "the call waits for a worker that has completed its function")
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _MAX_NAME_LENGTH: Final = 200
 _OWNER_HINT: Final = "fix the error on this machine; the worker is given an occasional call until one succeeds"
 
 
-def has_other_worker(tx: Transaction, requirements: Requirements, *, exclude: Set[WorkerRef] = frozenset()) -> bool:
+def has_other_worker(tx: Transaction, requirements: Requirements) -> bool:
     """Return whether a worker that is not passed over could run a call, now or after its current work."""
+    return any(_iter_other_workers(tx, requirements))
+
+
+def _iter_other_workers(
+    tx: Transaction, requirements: Requirements, *, only_healthy: bool = False
+) -> Iterator[WorkerRef]:
     rules = tx.rule_cache.rules
     tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
-    excluded = {*exclude, *tried, *tx.rule_cache.list_excluded(requirements)}
-    return any(
-        ref not in excluded
+    excluded = {*tried, *tx.rule_cache.list_excluded(requirements)}
+    if only_healthy:
+        excluded.update(tx.rule_cache.list_suspected(requirements))
+    return (
+        ref
+        for ref, facts in tx.fleet.iter_eligible(requirements, now=tx.now)
+        if ref not in excluded
         and not facts.is_stalled
         and check_approved(requirements.kind, facts.versions, rules.approved) is None
         and check_hours(facts.region, rules.hours, now=tx.now) is None
-        for ref, facts in tx.fleet.iter_eligible(requirements, now=tx.now)
     )
 
 
-def _has_healthy_worker(tx: Transaction, requirements: Requirements) -> bool:
-    return has_other_worker(tx, requirements, exclude=tx.rule_cache.list_suspected(requirements).keys())
+def has_better_worker(tx: Transaction, worker: int, requirements: Requirements) -> bool:
+    """Return whether a call that passes over this worker has another one to wait for."""
+    return _should_wait(tx, _get_record(tx, worker, requirements), requirements, only_healthy=False)
+
+
+def _should_wait(tx: Transaction, record: FaultRecord, requirements: Requirements, *, only_healthy: bool) -> bool:
+    others = _iter_other_workers(tx, requirements, only_healthy=only_healthy)
+    if record.is_blamed or (record.failures and tx.now - record.failures[0] < MAX_UNPROVEN_WAIT_S):
+        return any(others)
+    return any(_has_completed(tx, ref, requirements) or not _is_occupied(tx, ref, requirements) for ref in others)
+
+
+def _has_completed(tx: Transaction, ref: WorkerRef, requirements: Requirements) -> bool:
+    return (None, requirements.fault_scope, ref) in tx.fleet.proven
+
+
+def _is_occupied(tx: Transaction, ref: WorkerRef, requirements: Requirements) -> bool:
+    """Return whether a worker has calls, all of which are long calls of other functions."""
+    (worker,) = tx.workers([ref])
+    has_calls = False
+    for key, granted_at in tx.db.rows(_LATEST_GRANTS, worker=worker.n):
+        held = decode_requirements(key)
+        if held.rules.uses_process:
+            if held.fault_scope == requirements.fault_scope or tx.now - granted_at < MAX_UNPROVEN_WAIT_S:
+                return False
+            has_calls = True
+    return has_calls
+
+
+def awaits_proven_worker(tx: Transaction, worker: int, requirements: Requirements) -> bool:
+    """Return whether a drop-in's failed call is kept from a worker that may have the same defect."""
+    if not requirements.confirms_errors or requirements.disputed or requirements.reserved_for is not None:
+        return False
+    if not any(_get_record(tx, other, requirements).failures for other in requirements.passed_over):
+        return False
+    if _has_completed(tx, tx.worker_by_number(worker).ref, requirements):
+        return False
+    others = _iter_other_workers(tx, requirements, only_healthy=True)
+    return any(_has_completed(tx, ref, requirements) for ref in others)
 
 
 def _get_record(tx: Transaction, worker: int, requirements: Requirements) -> FaultRecord:
@@ -62,12 +114,12 @@ def is_suspected(tx: Transaction, worker: int, requirements: Requirements) -> bo
 
 
 def check_faults(tx: Transaction, worker: int, requirements: Requirements, *, held_scopes: Set[str]) -> Refusal | None:
-    """Reject a suspected worker, unless a probe is due or the call has no better worker."""
+    """Reject an unproven or suspected worker, unless a probe is due or the call has no better worker."""
     record = _get_record(tx, worker, requirements)
     if not record.is_probed:
-        return None
+        return _AWAITS_PROVEN if awaits_proven_worker(tx, worker, requirements) else None
     is_due = record.probe_at <= tx.now and requirements.fault_scope not in held_scopes
-    if _has_healthy_worker(tx, requirements):
+    if _should_wait(tx, record, requirements, only_healthy=True):
         is_allowed = is_due and not requirements.passed_over  # a probe could use up a retry's last attempt
     else:
         is_allowed = is_due or not record.is_blamed
@@ -82,7 +134,7 @@ def record_failure(tx: Transaction, worker: WorkerRow, row: TaskRow, item: Faile
     if scope is None:
         return False
     tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker.n})
-    is_proven = (row.job, scope, worker.n) in tx.fleet.proven
+    is_proven = (row.job, scope, worker.ref) in tx.fleet.proven
     record = _get_record(tx, worker.n, row.requirements)
     is_call_at_fault = worker.n in earlier or not all(is_suspected(tx, other, row.requirements) for other in earlier)
     is_probe = _count_failure(tx, record, row, item, is_proven=is_proven, is_call_at_fault=is_call_at_fault)
@@ -105,7 +157,7 @@ def _count_failure(
     lacks_room = item.reason == INPUT_TOO_LARGE and not is_proven  # a job's calls usually share their large inputs
     if is_call_at_fault and not (record.is_blamed or lacks_room):
         return False
-    is_probe = record.is_blamed or (record.is_probed and _has_healthy_worker(tx, row.requirements))
+    is_probe = record.is_blamed or (record.is_probed and _should_wait(tx, record, row.requirements, only_healthy=True))
     error = item.detail if item.reason == Reason.EXECUTOR_ERROR else f"{item.reason}: {item.detail}"
     record.add_failure(error, granted_at=row.granted_at or tx.now, is_probe=is_probe, is_proven=is_proven, now=tx.now)
     if lacks_room:
@@ -135,7 +187,8 @@ def record_result(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
     scope = row.requirements.fault_scope
     if scope is None:
         return
-    tx.fleet.proven[row.job, scope, worker.n] = True
+    tx.fleet.proven[row.job, scope, worker.ref] = True
+    tx.fleet.proven[None, scope, worker.ref] = True
     record = _get_record(tx, worker.n, row.requirements)
     if record.is_blamed:
         _log(tx, "quarantine_lifted", worker.ref, scope, why="it returned a result")

@@ -18,7 +18,7 @@ from rendezvous.ledger.state.job_queues import JobState
 from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, WAITS_FOR_NONCE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimant, Claimants
-from rendezvous.ledger.tasks.faults import is_suspected
+from rendezvous.ledger.tasks.faults import awaits_proven_worker, is_suspected
 from rendezvous.ledger.tasks.host_queues import HostQueues, QueueCursor
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
@@ -131,6 +131,8 @@ class ReadyTasks:
         if self._tx.job_queues.exceeds_core_limit(job, row.requirements):
             limit = number_of(job.requester.max_cores or 0, "core")
             message = f"the call would exceed the operator's limit of {limit} for {row.owner} (swarm-root keys cores)"
+            if _is_above_limit(job, row.requirements):  # pools report this code, which lasts until a person acts
+                return Refusal(RefusalCode.PAUSED, f"{message}, because it reserves {row.requirements.cores} cores")
             return Refusal(RefusalCode.JOB_LIMIT, message)
         return _NO_FREE_CORE if shares.must_wait(row.requirements) and not shares.may_prefetch(job) else None
 
@@ -240,13 +242,29 @@ class ReadyTasks:
             heads += self._queues.list_heads(number, requirements)
         if not calls:
             return others
-        shares, jobs = claimant.shares, self._tx.job_queues
-        calls = [head for head in calls if not (head.job and jobs.exceeds_core_limit(head.job, head.requirements))]
+        shares = claimant.shares
+        calls = self._apply_core_limits(claimant, calls)
         if any(claimant.check_room(head.requirements) for head in calls):
             calls = self._select_calls(claimant, calls)
         if calls and shares.must_wait(calls[0].requirements):
             calls = shares.choose_prefetch(self._list_due(calls))
         return others + calls
+
+    def _apply_core_limits(self, claimant: Claimant, calls: list[Head]) -> list[Head]:
+        """Return the calls within their requesters' limits. Smaller ones must not overtake one that waits for cores."""
+        allowed = []
+        limited: dict[str, list[Head]] = {}
+        for head in calls:
+            if head.job is None or head.job.requester.max_cores is None:
+                allowed.append(head)
+            elif not _is_above_limit(head.job, head.requirements):
+                limited.setdefault(head.job.requester.name, []).append(head)
+        jobs = self._tx.job_queues
+        for heads in limited.values():
+            fitting = [head for head in heads if head.job and not jobs.exceeds_core_limit(head.job, head.requirements)]
+            if self._choose_head(claimant, heads) in fitting:
+                allowed += fitting
+        return allowed
 
     def _select_calls(self, claimant: Claimant, calls: list[Head]) -> list[Head]:
         """Return the calls that fit. If the next one does not, they may have to leave room for it."""
@@ -284,6 +302,7 @@ class ReadyTasks:
             or claimant.check_room(requirements)
             or worker in requirements.passed_over
             or is_suspected(self._tx, worker, requirements)
+            or awaits_proven_worker(self._tx, worker, requirements)
             or worker in requirements.declined_by
             or requirements.reserved_for not in (None, worker)
             or requirements.collateral_wei
@@ -361,6 +380,11 @@ class ReadyTasks:
         else:
             self._tx.hosts.place_now(row, pays_vouchers=True)
         return True
+
+
+def _is_above_limit(job: JobState, requirements: Requirements) -> bool:
+    """Return whether a call alone reserves more cores than its requester may hold."""
+    return job.requester.max_cores is not None and requirements.cores > job.requester.max_cores
 
 
 def _is_full(claimant: Claimant, requirements: Requirements) -> bool:

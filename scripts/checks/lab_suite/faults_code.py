@@ -58,7 +58,7 @@ def check_busy_workers(
     free_at = time.monotonic() + busy_s
     programs = {case: _start(lab, *case, file, calls) for case in cases}
     drop_in = programs[DROP_IN, "map"].process
-    notice = f"a call failed on worker {BROKEN}: FileNotFoundError"
+    notice = f"A call failed on worker {BROKEN}: FileNotFoundError"
     until(lambda: notice in drop_in.log.read_text(), "the exception", guard=[drop_in])
     time.sleep(max(0.0, free_at - time.monotonic()))
     signal.touch()

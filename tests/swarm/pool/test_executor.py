@@ -420,6 +420,16 @@ def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, st
     assert caplog.text.count(reason) == 1
 
 
+def test_retry_is_reported_in_short_lines():
+    message = "a call failed on worker lab-3: ImportError: libGL.so.1: cannot open shared object file"
+    fault = Stall(code="call_retried", message=message, hint="f() will be retried on another worker")
+    assert watcher._format_fault(fault).splitlines() == [
+        "A call failed on worker lab-3: ImportError: libGL.so.1: cannot open",
+        "  shared object file",
+        "f() will be retried on another worker.",
+    ]
+
+
 def test_pause_for_lack_of_space_is_reported_once(client, caplog):
     client.stalls = (Stall(code="store_full", message="the store is full", hint="delete jobs"),)
     client.explanation = {"status": "pending", "message": "paused", "workers": [{"refusal": {"code": "paused"}}]}

@@ -3,10 +3,12 @@
 import pytest
 
 from rendezvous.ledger.code_senders import AllowCode
-from rendezvous.ledger.models.admin_ops import LiftQuarantine
+from rendezvous.ledger.models.admin_ops import LiftQuarantine, Quarantine
 from rendezvous.ledger.models.base import WorkerFacts
-from rendezvous.ledger.models.ops import Replay
-from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
+from rendezvous.ledger.models.ops import Rearm, Replay
+from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
+from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S
+from rendezvous.policy.leases import REARM_S
 from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
@@ -286,6 +288,82 @@ def test_retry_moves_only_a_call_whose_worker_is_offline(world, is_job):
     world.apply(Replay(owner="owner", who="owner", **selection))
     assert [world.task(task).status for task in tasks] == ["pending", "active"]
     assert world.succeed(CAROL) == tasks[0]
+
+
+def keep_running(world, worker, *, for_s):
+    held = tuple(world.claim(worker))
+    assert held
+    for _ in range(int(for_s / 10)):
+        world.now += 10
+        world.poll(worker, held=held, renew=held)
+
+
+@pytest.mark.parametrize("is_restart", [False, True], ids=["stall", "restart"])
+def test_retry_lets_workers_reconnect_after_an_outage(world, database, is_restart):
+    (task,) = world.call(max_run_s=3600.0)
+    keep_running(world, ALICE, for_s=400)
+    root = CallWorld(database) if is_restart else world
+    root.now = world.now + 40
+    if not is_restart:
+        root.apply(Rearm())
+    statuses = []
+    for _ in range(2):
+        root.apply(Replay(owner="owner", who="owner", job=root.task(task).job))
+        statuses.append(root.task(task).status)
+        root.now += REARM_S
+    if is_restart:
+        root.close()
+    assert statuses == ["active", "pending"]
+
+
+def test_worker_that_may_have_the_same_defect_confirms_nothing_while_a_proven_one_is_online(world):
+    world.call(2, **DROP_IN)
+    world.succeed(BOB)
+    world.raise_error(ALICE)
+    world.wait(7200, BOB)
+    result = world.poll(CAROL, want=1)
+    assert (result.granted, result.at_limit) == ((), True)
+    world.wait(60)
+    assert world.raise_error(CAROL) == "failed"
+
+
+@pytest.mark.parametrize("fields", [{}, DROP_IN], ids=["pool", "drop-in"])
+@pytest.mark.parametrize("bob", ["unproven", "proven", "runs the function"])
+def test_wait_ends_only_for_an_unproven_worker_that_runs_other_functions(world, fields, bob):
+    world.call(12, max_run_s=3600.0, **fields)
+    if bob == "proven":
+        world.succeed(BOB)
+    for _ in range(MAX_FAILURES + 1):
+        world.raise_error(ALICE)
+    if bob != "runs the function":
+        world.call(kind="fn.two", priority=9, max_run_s=3600.0)
+    keep_running(world, BOB, for_s=MAX_UNPROVEN_WAIT_S + 10)
+    fail_calls_on_alice(world, for_s=10)
+    assert (world.value("SELECT count(*) FROM tasks WHERE status = 'pending'") == 0) == (bob == "unproven")
+
+
+@pytest.mark.parametrize("fails_again", [False, True])
+def test_operators_quarantine_outlasts_the_retries_of_its_workers_calls(world, fails_again):
+    world.call(2)
+    world.raise_error(ALICE, retryable=True)
+    world.apply(Quarantine(worker=ALICE, host="fn.one/owner", for_s=9000.0, who="olga", why="is broken"))
+    if fails_again:
+        world.raise_error(ALICE)
+    world.wait(10)
+    complete_calls(world, BOB)
+    assert [(entry.who, entry.left_s) for entry in world.reader.quarantines(now=world.now)] == [("olga", 8990.0)]
+
+
+def test_old_scopes_and_core_time_are_deleted(world):
+    world.call(**DROP_IN)
+    world.raise_error(ALICE)
+    world.succeed(BOB)
+    kept = []
+    for seconds in (60, (USAGE_DAYS - 2) * DAY_S, 2 * DAY_S):
+        world.wait(seconds)
+        scopes = world.rows("SELECT 1 FROM hosts WHERE host > 'f'")
+        kept.append([bool(scopes), bool(world.rows("SELECT 1 FROM core_usage"))])
+    assert kept == [[True, True], [False, True], [False, False]]
 
 
 def fail_everywhere(world, workers):

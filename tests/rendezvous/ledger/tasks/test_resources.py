@@ -6,6 +6,7 @@ from collections import Counter
 import msgspec
 import pytest
 
+from rendezvous.ledger.core_limits import SetCoreLimit
 from rendezvous.ledger.models.base import WorkerFacts
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
@@ -52,7 +53,9 @@ def test_small_or_old_worker_takes_the_other_calls(world, facts):
 
 
 @pytest.mark.parametrize("job", ["job", "another"])
-def test_small_calls_do_not_starve_a_large_one(world, job):
+@pytest.mark.parametrize("max_cores", [None, 4])
+def test_small_calls_do_not_starve_a_large_one(world, job, max_cores):
+    world.apply(SetCoreLimit(owner="owner", max_cores=max_cores))
     submit(world, 4)
     running = list(world.claim(ALICE, facts=LARGE, want=4))
     (large,) = submit(world, 1, job=job, cores=4)
@@ -131,3 +134,12 @@ def test_workers_keep_room_in_turn(world):
         if large in (lease.task for lease in ends_at):
             return
     pytest.fail("the large call never started")
+
+
+def test_call_above_its_requesters_limit_is_paused_and_blocks_no_others(world):
+    world.apply(SetCoreLimit(owner="owner", max_cores=2))
+    (large,) = submit(world, 1, cores=4)
+    small = submit(world, 2)
+    poll = world.poll(ALICE, facts=LARGE, offers=(large,), explain=True, partial=True)
+    assert poll.refused[large].code == "paused"
+    assert [lease.task for lease in world.claim(ALICE, facts=LARGE, want=3)] == small
