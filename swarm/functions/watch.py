@@ -6,6 +6,7 @@ A limit on address space would break libraries that reserve far more of it than 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 from collections.abc import Callable, Mapping, Sequence, Set
 from typing import Final, Protocol
@@ -55,6 +56,23 @@ class Watched(Protocol):
     def list_busy(self) -> dict[ChildProcess, Activity]: ...
 
     async def end_idle(self, processes: Sequence[ChildProcess]) -> None: ...
+
+
+@attrs.define(eq=False)
+class BuildProcess:
+    """A command of a build. It has the attributes of ``ChildProcess`` that the watch uses."""
+
+    launched_pid: int
+    activity: Activity = attrs.field(factory=get_activity)
+    is_running: bool = True
+    kill_reason: str | None = None
+    max_processes: float = math.inf
+
+    def measure_scratch(self) -> int:
+        return 0
+
+
+Process = ChildProcess | BuildProcess
 
 
 class ProcessTree:
@@ -115,7 +133,7 @@ class Watch:
 
     def __init__(self, limits: Limits, children: Watched) -> None:
         self.limits: Final = limits
-        self.trees: dict[ChildProcess, ProcessTree] = {}
+        self.trees: dict[Process, ProcessTree] = {}
         self._children: Final = children
 
     def add(self, child: ChildProcess) -> None:
@@ -123,6 +141,12 @@ class Watch:
         get_activity().process = child
         if child.launched_pid is not None:
             self.trees[child] = ProcessTree(child.launched_pid)
+
+    def add_build(self, build: BuildProcess) -> None:
+        self.trees[build] = ProcessTree(build.launched_pid)
+
+    def list_builds(self) -> dict[Activity, BuildProcess]:
+        return {one.activity: one for one in self.trees if isinstance(one, BuildProcess) and one.is_running}
 
     def has_spare_memory(self) -> bool:
         """Return whether idle children may stay beside a new one. That needs a limit, at which they are ended."""
@@ -145,7 +169,7 @@ class Watch:
                 if self.limits.memory_bytes is not None:
                     await self._limit_memory(self.limits.memory_bytes)
 
-    def _measure(self, trees: Mapping[ChildProcess, ProcessTree], scratch_bytes: int) -> dict[ChildProcess, int]:
+    def _measure(self, trees: Mapping[Process, ProcessTree], scratch_bytes: int) -> dict[Process, int]:
         """Update the trees, and return their memory in bytes, without their scratch space."""
         pids = frozenset(psutil.pids())
         for tree in trees.values():
@@ -164,7 +188,7 @@ class Watch:
                 self._kill_offender(child, f"it had more than {child.max_processes} processes")
 
     async def _limit_memory(self, limit_bytes: int) -> None:
-        """End idle children if that frees enough memory, and otherwise the child furthest above its reservation."""
+        """End idle children if that is enough, and otherwise a build or the child furthest above its reservation."""
         memory = {child: tree.memory_bytes for child, tree in self.trees.items() if child.is_running}
         idle = [child for child in self._children.list_idle() if child in memory]
         ended = []
@@ -174,9 +198,10 @@ class Watch:
         if sum(memory.values()) <= limit_bytes:
             await self._children.end_idle(ended)
             return
-        calls = self._children.list_busy()
+        builds: dict[Process, Activity] = {build: activity for activity, build in self.list_builds().items()}
+        calls = builds | self._children.list_busy()
         reserved = {child: call.resources.memory_bytes for child, call in calls.items()}
-        child = max(memory, key=lambda child: memory[child] - reserved.get(child, 0))
+        child = max(builds or memory, key=lambda child: memory[child] - reserved.get(child, 0))
         reason = (
             f"the worker's functions together exceeded its --max-memory of {format_bytes(limit_bytes)}; "
             f"this process used {format_bytes(memory[child])}"
@@ -187,11 +212,11 @@ class Watch:
             if memory[child] <= share_bytes:  # its neighbours have taken the memory
                 call.interrupt(reason)
 
-    def _kill_offender(self, child: ChildProcess, reason: str) -> None:
+    def _kill_offender(self, child: Process, reason: str) -> None:
         log.warning("child_killed", reason=reason)
         self.kill(child, reason)
 
-    def kill(self, child: ChildProcess | None, reason: str) -> None:
+    def kill(self, child: Process | None, reason: str) -> None:
         """Kill a child and its descendants, if it is watched."""
         if child is not None and child in self.trees:
             child.kill_reason = reason

@@ -44,9 +44,13 @@ def count_cores() -> int:
     return cores if quota is None else min(cores, math.ceil(quota))
 
 
-def choose_cpus(count: int) -> frozenset[int] | None:
+def choose_cpus(count: int, seed: int) -> frozenset[int] | None:
     """Return some of the processors that this process may use, or None if the system has no CPU affinity."""
-    return frozenset(sorted(os.sched_getaffinity(0))[-count:]) if _IS_LINUX else None
+    if not _IS_LINUX:
+        return None
+    cpus = sorted(os.sched_getaffinity(0), reverse=True)
+    start = seed % max(1, len(cpus) // count) * count
+    return frozenset(cpus[start : start + count])
 
 
 def confine_to_cpus(pids: Iterable[int], cpus: frozenset[int]) -> None:

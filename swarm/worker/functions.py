@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zlib
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
@@ -68,7 +69,8 @@ async def open_executors(
 
 def _apply_limits(settings: WorkerSettings) -> Limits:
     """Confine this process to the cores that are lent, and return the limits of its children."""
-    cpus = None if settings.cores is None else choose_cpus(settings.cores)
+    seed = zlib.crc32(os.fsencode(settings.data.expanduser().resolve()))  # it spreads the workers of one host
+    cpus = None if settings.cores is None else choose_cpus(settings.cores, seed)
     if cpus is not None:
         confine_to_cpus([os.getpid()], cpus)
     elif settings.cores is not None:

@@ -23,7 +23,7 @@ from swarm.formatting.ids import shorten_address
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children
 from swarm.functions.presence import Presence
-from swarm.functions.process import ChildProcess
+from swarm.functions.watch import Process
 from swarm.net.proxy import list_proxy_variables
 from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters
@@ -190,14 +190,15 @@ class StatusSource:
 
 
 def _list_processes(presence: Presence, children: Children) -> Iterator[ProcessStatus]:
-    def measure(status: ProcessStatus, child: ChildProcess | None) -> ProcessStatus:
+    def measure(status: ProcessStatus, child: Process | None) -> ProcessStatus:
         if child is None or (tree := children.watch.trees.get(child)) is None:
             return status
         return msgspec.structs.replace(status, cores=round(tree.measure_cores(), 2), memory_bytes=tree.memory_bytes)
 
     for activity in presence.activities:
         age_s = int(trio.current_time() - (activity.reserved_at or activity.started_at))
-        yield measure(ProcessStatus(state=activity.state, function=activity.function, age_s=age_s), activity.process)
+        process = activity.process or children.watch.list_builds().get(activity)
+        yield measure(ProcessStatus(state=activity.state, function=activity.function, age_s=age_s), process)
     for child in children.list_idle(presence.job):
         yield measure(ProcessStatus(state="idle"), child)
 

@@ -21,6 +21,7 @@ import uv
 from swarm.content.call_reports import encode_report
 from swarm.executors.base import TaskFailed
 from swarm.functions.presence import get_activity
+from swarm.functions.watch import BuildProcess, Watch
 from swarm.model import Reason
 from swarm.net.proxy import describe_ignored_proxy
 from swarm.process import platform
@@ -50,6 +51,10 @@ sys.exit(subprocess.call(sys.argv[2:], stdin=subprocess.DEVNULL))"""
 log = structlog.get_logger()
 
 
+class CommandKilled(TaskFailed):
+    """A command was killed at the memory limit."""
+
+
 @attrs.frozen
 class Commands:
     """The runner of commands.
@@ -63,12 +68,13 @@ class Commands:
     max_disk_bytes: int
     traffic: Traffic | None
     on_received: Callable[[int], object]
+    watch: Watch
 
     async def run(self, command: Sequence[str], growing: Workspace, **variables: str) -> tuple[int, str]:
         """Run a command, and return its exit code and the end of its output.
 
         Raises:
-            TaskFailed: It took too long, or the workspace that it fills has outgrown the disk limit.
+            TaskFailed: It took too much time or memory, or the workspace that it fills has outgrown the disk limit.
             TaskDeferred: The monthly traffic cap has been reached.
         """
         timeout = trio.move_on_after(TIMEOUT_S)
@@ -112,6 +118,8 @@ class Commands:
                 env=variables,
                 start_new_session=True,
             )
+            build = BuildProcess(process.pid)
+            self.watch.add_build(build)
             try:
                 while True:
                     exit_code = await self._wait_for_growth(process, growing)
@@ -121,10 +129,14 @@ class Commands:
                         break
                     _signal_group(process, signal.SIGCONT)
             finally:
+                build.is_running = False
                 _signal_group(process, signal.SIGKILL)
                 with trio.CancelScope(shield=True):
                     await process.wait()
                     await process.stdin.aclose()  # type: ignore[union-attr]
+            if build.kill_reason is not None:
+                detail = f"installing the code's packages was stopped because {build.kill_reason}"
+                raise CommandKilled(Reason.SETUP_FAILED, detail, retryable=True)
             output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT_BYTES))
             return exit_code, output.read().decode(errors="replace")
 
@@ -145,6 +157,7 @@ def _signal_group(process: trio.Process, number: int) -> None:
     if process.returncode is None:
         with suppress(ProcessLookupError, PermissionError):  # macOS refuses to signal a zombie
             os.killpg(process.pid, number)
+            process.send_signal(signal.SIGCONT)  # the launcher must still notice if the worker exits
 
 
 def build_error(detail: str, output: str = "") -> TaskFailed:

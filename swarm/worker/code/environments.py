@@ -28,6 +28,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from swarm.code.bundle import Lock, Package
+from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed
@@ -37,7 +38,7 @@ from swarm.functions.children import MAX_IDLE_S
 from swarm.functions.presence import get_activity
 from swarm.functions.runtime import list_compiled_requirements
 from swarm.process.platform import count_cores
-from swarm.worker.code.commands import Commands, build_error
+from swarm.worker.code.commands import CommandKilled, Commands, build_error
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     Python,
@@ -160,7 +161,11 @@ class Environments:
         self._failures: Final[TTLCache[str, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
 
     async def find_python(self, version: str) -> Python | None:
-        """Return an interpreter of a minor version, if uv finds or downloads one. It tries only once."""
+        """Return an interpreter of a minor version, if uv finds or downloads one.
+
+        Raises:
+            TaskFailed: Other work has taken the disk space or the memory. Only then is the search repeated later.
+        """
         while version in PYTHONS and version not in self._pythons:
             await self._wait_for_build(f"python-{version}", functools.partial(self._search, version))
         return self._pythons.get(version)
@@ -172,6 +177,9 @@ class Environments:
             if exit_code:
                 _, output = await self._run(command, workspace, UV_PYTHON_INSTALL_DIR=str(workspace.path))
         except TaskFailed as exc:
+            may_fit = self._cache.measure_entries([workspace.path.name]) < self._cache.max_bytes
+            if isinstance(exc, CommandKilled) or (exc.reason == INPUT_TOO_LARGE and may_fit):
+                raise
             output = exc.detail
             await workspace.clear()
         try:
@@ -260,8 +268,10 @@ class Environments:
             await self._install(plan.python, ["sync", str(file), f"--python={venv}", "--require-hashes"])
             await workspace.measure()
             # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
-            command = [*python, "-m", "compileall", "-qq", f"-j{count_cores()}", "-x", "/tests/", str(venv / "lib")]
-            await self._run(command, workspace)  # some packages have files that do not compile
+            processes = max(1, count_cores() // len(self._builds))
+            command = [*python, "-m", "compileall", "-qq", f"-j{processes}", "-x", "/tests/", str(venv / "lib")]
+            with contextlib.suppress(CommandKilled):
+                await self._run(command, workspace)  # some packages have files that do not compile
         (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
         log.info("environment_built", took_s=round(trio.current_time() - started_at, 1))
 

@@ -100,7 +100,7 @@ class CodeExecutor(FunctionExecutor):
         self._api = api
         self._address = address
         cache.holders = self._children
-        commands = Commands(self._variables, cache.max_bytes, traffic, on_received)
+        commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
             cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon
         )
@@ -150,7 +150,12 @@ class CodeExecutor(FunctionExecutor):
         code = _get_code(call)
         key = (task.job, code.bundle.cid, code.python)
         if (plan := self._plans.get(key)) is None:
-            python = await self._environments.find_python(code.python or OWN_PYTHON)
+            try:
+                python = await self._environments.find_python(code.python or OWN_PYTHON)
+            except TaskFailed:
+                if code.needs_python:
+                    raise
+                python = None
             plan = await _read_plan(code.bundle, python or BASE_PYTHON, tools)
             if key not in self._plans:  # the job's first calls arrive together
                 log.info(
