@@ -46,9 +46,9 @@ class JobCopies:
     def add(self, job: JobId, cids: Iterable[Cid]) -> None:
         self._unsaved[job].update(cids)
 
-    async def run(self, list_deleted: Callable[[int], Awaitable[DeletedJobs]]) -> None:
+    async def run(self, list_deleted: Callable[[int], Awaitable[DeletedJobs]], era: Callable[[], int]) -> None:
         """Follow the root's deletions until cancelled."""
-        cursor = evictions = 0
+        cursor = evictions = cursor_era = 0
         while True:
             try:
                 await trio.sleep(CHECK_INTERVAL_S)
@@ -58,6 +58,9 @@ class JobCopies:
                 if evictions != self._storage.evictions:
                     evictions = self._storage.evictions
                     await trio.to_thread.run_sync(self._prune)
+                if cursor_era != era():  # a restored ledger reuses the numbers
+                    cursor_era = era()
+                    cursor = 0
                 page = await list_deleted(cursor)
                 if paths := [path for path in map(self._locate, page.jobs) if path.exists()]:
                     await self._drop(paths)

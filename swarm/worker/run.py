@@ -277,7 +277,7 @@ async def work(
         input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
         copies = JobCopies(identity.directory, means.blocks, storage, input_cache, journal)
         if means.list_deleted_jobs is not None:
-            nursery.start_soon(copies.run, means.list_deleted_jobs)
+            nursery.start_soon(copies.run, means.list_deleted_jobs, era)
         uploads = dispatch.uploads = Uploads(
             journal,
             storage,

@@ -33,7 +33,7 @@ async def test_only_content_that_nothing_else_needs_is_dropped_after_a_restart(t
                 return DeletedJobs(deleted, 1)
 
             with trio.CancelScope() as scope:
-                await copies.run(list_deleted)
+                await copies.run(list_deleted, lambda: 0)
 
         async with open_journal(None, clock=trio.current_time) as journal:
             copies = JobCopies(tmp_path, blocks, storage, cache, journal)
@@ -44,3 +44,17 @@ async def test_only_content_that_nothing_else_needs_is_dropped_after_a_restart(t
 
         assert [blocks.read(cid) for cid in cids] == [None, *contents[1:]]
         assert (old in cache, shared in cache) == (False, True)
+
+
+async def test_deletions_are_listed_again_after_a_restore(tmp_path, autojump_clock):
+    cursors = []
+
+    async def list_deleted(cursor):
+        cursors.append(cursor)
+        return DeletedJobs((), 7)
+
+    with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(130):
+        copies = JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None)
+        await copies.run(list_deleted, lambda: len(cursors) // 2)
+
+    assert cursors == [0, 7, 0, 7]
