@@ -184,7 +184,7 @@ class CallReader(Reader):
             started=started,
             archived=archived,
             abridged=abridged,
-            wage_wei=_measure_wage(rows),
+            wage_wei=_measure_wage(rows, attempts),
         )
 
     def list_bundles(self, job: JobId, *, limit: int) -> list[Cid]:
@@ -287,13 +287,13 @@ class CallReader(Reader):
         return attempts, len(rows) - len(followed)
 
 
-def _measure_wage(rows: Sequence[Any]) -> int | None:
+def _measure_wage(rows: Sequence[Any], attempts: Sequence[CallAttempt]) -> int | None:
     """Return the reward per core-hour of the paid calls that completed or failed."""
-    calls = [
-        row for row in rows if row.reward_wei != "0" and row.ran_s and row.status in (Status.COMPLETED, Status.FAILED)
-    ]
+    times = {row.id: row.ran_s for row in rows if row.status == Status.COMPLETED}
+    times |= {attempt.task: attempt.run_s for attempt in attempts if attempt.is_dead_letter and attempt.worker}
+    calls = [row for row in rows if row.reward_wei != "0" and times.get(row.id)]
     earned_wei = sum(int(row.reward_wei) for row in calls if row.status == Status.COMPLETED)
-    return compute_wage(earned_wei, sum(row.ran_s * decode_requirements(row.key).cores for row in calls))
+    return compute_wage(earned_wei, sum(times[row.id] * decode_requirements(row.key).cores for row in calls))
 
 
 def _pair_events(row: Any, events: Sequence[Any], now: float) -> Iterator[CallAttempt]:

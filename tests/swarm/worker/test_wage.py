@@ -5,7 +5,7 @@ import trio
 
 from swarm.functions.presence import Presence
 from swarm.wire.workers import Resources
-from swarm.worker.wage import is_underpaid
+from swarm.worker.wage import RequesterTotals, is_underpaid
 
 
 @pytest.mark.parametrize(
@@ -20,3 +20,17 @@ async def test_wage_counts_cores_and_failed_calls(autojump_clock, *, cores, ran_
         await trio.sleep(ran_s)
 
         assert (presence.wage_wei, is_underpaid(presence, 30)) == (wage_wei, is_left)
+
+
+@pytest.mark.parametrize(
+    ("requester", "first_wei", "second_wei", "is_left"),
+    [("alice", 1, 1, True), ("bob", 1, 1, False), ("alice", 100, 1, False), ("alice", 1, 20, False)],
+)
+async def test_small_jobs_share_their_requesters_trial(requester, first_wei, second_wei, is_left):
+    totals = RequesterTotals()
+    totals.update([Presence("first", "alice", is_paid=True, past_core_s=50, earned_wei=first_wei)])
+    second = Presence("second", requester, is_paid=True, past_core_s=15, earned_wei=second_wei)
+    for _ in range(5):
+        totals.update([second])
+
+    assert is_underpaid(second, 3600, totals.measure_trial(requester, 3600)) == is_left

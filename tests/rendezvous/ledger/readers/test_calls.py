@@ -169,3 +169,13 @@ def test_prefetched_calls_count_only_for_the_time_that_they_ran(world):
     parts = world.reader.list_core_time(days=30, now=world.now + 9)
     assert sum(used_s for *_, used_s in parts) == pytest.approx(10.08)
     assert len(world.reader.list_core_time(days=30, now=world.now + 31 * 86_400)) == 1
+
+
+def test_wage_counts_the_time_of_failed_calls(world):
+    job = submit(world, 2, reward_wei=5)
+    (lease,) = world.claim(ALICE, facts=FACTS)
+    world.now += 5
+    world.complete(ALICE, lease, call_record=RECORD, ran_s=5)
+    run(world, ALICE, 5, "ValueError: bad k")
+
+    assert summarize(world, job)[1].wage_wei == 1800
