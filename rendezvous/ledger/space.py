@@ -20,10 +20,11 @@ __all__: list[str] = []
 THE_STORE: Final = "the store"
 
 _SET_AWAITED: Final = Sql("UPDATE jobs SET awaited_bytes = :awaited_bytes WHERE id = :job")
+_RENEW: Final = Sql("UPDATE pauses SET since = :now WHERE scope = 'job' AND name = :job AND who = :who")
 
 
 class PauseForSpace(Operation[None], frozen=True, kw_only=True):
-    """An operation that pauses a job, unless it is paused already."""
+    """An operation that pauses a job, or renews its pause for a result that still waits."""
 
     job: JobId
     why: str
@@ -33,12 +34,15 @@ class PauseForSpace(Operation[None], frozen=True, kw_only=True):
 def pause_for_space(tx: Transaction, op: PauseForSpace) -> None:
     if op.job not in tx.rule_cache.rules.pauses.jobs:
         pause(tx, Pause(scope=Scope.JOB, name=op.job, who=THE_STORE, why=op.why))
-        tx.db.run(_SET_AWAITED, job=op.job, awaited_bytes=op.awaited_bytes)
+    else:
+        tx.db.run(_RENEW, job=op.job, who=THE_STORE, now=tx.now)
+    tx.db.run(_SET_AWAITED, job=op.job, awaited_bytes=op.awaited_bytes)
 
 
 class SpacePause(NamedTuple):
     why: str
     awaited_bytes: int
+    since: float
 
 
 class SpaceReader(Reader):
@@ -46,10 +50,11 @@ class SpaceReader(Reader):
 
     def list_space_pauses(self) -> dict[JobId, SpacePause]:
         sql = """
-            SELECT id, why, awaited_bytes FROM pauses JOIN jobs ON jobs.id = pauses.name
+            SELECT id, why, awaited_bytes, pauses.since FROM pauses JOIN jobs ON jobs.id = pauses.name
             WHERE scope = 'job' AND who = :who AND resumed_to IS NULL
         """
-        return {row.id: SpacePause(row.why, row.awaited_bytes or 0) for row in self._database.rows(sql, who=THE_STORE)}
+        rows = self._database.rows(sql, who=THE_STORE)
+        return {row.id: SpacePause(row.why, row.awaited_bytes or 0, row.since) for row in rows}
 
     def list_holders(self, tasks: Collection[TaskId]) -> dict[tuple[TaskId, Address], JobId]:
         """Return the job of each of these tasks that is active, by the task and its worker."""

@@ -13,7 +13,7 @@ from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.space import THE_STORE, PauseForSpace
+from rendezvous.ledger.space import THE_STORE, PauseForSpace, SpacePause
 from rendezvous.policy.pauses import Scope
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
@@ -39,6 +39,8 @@ MAX_INTERVAL_S: Final = 5.0
 #: The longest that the upload of a worker that has died can delay others.
 RESERVATION_S: Final = 60.0
 MAX_RESERVATIONS: Final = 1_000
+#: A result keeps its job paused for this long after its worker last asked for room.
+AWAITED_S: Final = 300.0
 
 
 def _compute_headroom(capacity: Capacity) -> float:
@@ -76,11 +78,11 @@ class SpaceGuard:
             capacity = await self._store.capacity()
             if await has_room(self._ledger, capacity, job, size_bytes + others_bytes):
                 if job is not None:
-                    self._reserved[task] = size_bytes
+                    self._reserved.setdefault(task, size_bytes)  # repeating it must not extend it
                 return None
         if await has_room(self._ledger, capacity, job, size_bytes):
             return Refusal(RefusalCode.RATE_LIMITED, "other uploads may need this space; ask again", 1.0)
-        why = f"the root's store has no room for a result of {format_bytes(size_bytes)}"
+        why = f"the root's store has no room for a result of {format_bytes(size_bytes)} from worker {worker}"
         if job is not None:
             await self._ledger.call(PauseForSpace(job=job, why=why, awaited_bytes=size_bytes))
         return Refusal(RefusalCode.STORE_FULL, why)
@@ -113,10 +115,11 @@ class SpaceGuard:
                 why = f"the root's store is nearly full, and this job's results take {format_bytes(size_bytes)}"
                 await self._ledger.call(PauseForSpace(job=job, why=why))
             elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
-                await self._resume_if_fits(capacity, job, pauses[job].awaited_bytes)
+                await self._resume_if_fits(capacity, job, pauses[job])
         if pauses:
             await self._store.free_space()
 
-    async def _resume_if_fits(self, capacity: Capacity, job: JobId, size_bytes: int) -> None:
+    async def _resume_if_fits(self, capacity: Capacity, job: JobId, pause: SpacePause) -> None:
+        size_bytes = pause.awaited_bytes if self._ledger.now() < pause.since + AWAITED_S else 0
         if await has_room(self._ledger, capacity, job, size_bytes):
             await self._ledger.call(Resume(scope=Scope.JOB, name=job, who=THE_STORE, own_only=True))

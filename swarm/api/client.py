@@ -65,6 +65,8 @@ log = structlog.get_logger()
 ROBOTS_TIMEOUT_S: Final = 30.0
 BUNDLE_TIMEOUT_S: Final = 30.0
 SPACE_RETRY_S: Final = 1.0
+#: Other workers' reservations can delay an upload for this many requests.
+MAX_SPACE_REQUESTS: Final = 60
 #: Many workers may share a slow root.
 INPUT_BLOCK_TIMEOUT_S: Final = 120.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
@@ -225,19 +227,20 @@ class ApiClient(ApiMember):
             self._uploading_bytes -= len(bundle)
         return True
 
-    async def reserve_space(self, task: str, size_bytes: int) -> bool:
-        """Return False if the root has no room for a result. Other errors are left to the upload."""
-        while True:
+    async def reserve_space(self, task: str, size_bytes: int) -> bool | None:
+        """Return whether the root has room for a result, or None if it does not say."""
+        for _ in range(MAX_SPACE_REQUESTS):
             try:
                 await self._post(f"/v1/tasks/{task}/space", encode(ResultSize(size_bytes)))
             except ApiError as exc:
                 if exc.code != RefusalCode.RATE_LIMITED:
-                    return exc.code != RefusalCode.STORE_FULL
+                    return False if exc.code == RefusalCode.STORE_FULL else None
                 await trio.sleep(SPACE_RETRY_S)
-                continue
             except ApiUnreachable:
-                pass
-            return True
+                return None
+            else:
+                break
+        return True
 
     async def list_deleted_jobs(self, cursor: int) -> DeletedJobs:
         """Get the jobs that were deleted since a cursor. May raise ``ApiError`` or ``ApiUnreachable``."""

@@ -264,6 +264,7 @@ class Dispatch:
             restore_lease=self._restore_lease,
             defer=self._defer,
             abandon=self._abandon,
+            keep_waiting=self._keep_waiting,
             hold=self._machine.hold,
             resume=self.resume,
             stalled=self._report_outbox_stall,
@@ -346,6 +347,12 @@ class Dispatch:
         for lease in list(self._machine.leases):
             if lease.stage in (Stage.WAITING, Stage.RUNNING):
                 self._abandon(lease.fence)
+
+    def _keep_waiting(self, fence: int) -> bool:
+        if self._machine.uploading(fence):
+            self._machine.wake_up()
+            self._wake.notify()
+        return not self._machine.is_ending(fence)
 
     def _abandon(self, fence: int) -> None:
         self.apply(self._machine.release(fence, self._clock()))

@@ -102,5 +102,5 @@ class Resources:
     foreign_url: Callable[[], str | None] = lambda: None
     fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None
     is_paused: Callable[[], bool] | None = None
-    reserve_space: Callable[[str, int], Awaitable[bool]] | None = None
+    reserve_space: Callable[[str, int], Awaitable[bool | None]] | None = None
     list_deleted_jobs: Callable[[int], Awaitable[DeletedJobs]] | None = None

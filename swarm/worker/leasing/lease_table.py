@@ -27,6 +27,8 @@ MAX_HELD: Final = 2 * MAX_SLOTS
 RENEW_AFTER_SHARE: Final = 1 / 3
 #: A renewal that the root ignored is retried after this fraction of the lease, to avoid a busy loop.
 RENEW_RETRY_SHARE: Final = 1 / 12
+#: Renewals become shorter as a lease nears its longest duration. One below this is among the last.
+LAST_RENEWAL_S: Final = 3.0
 #: A grant that has not started within this time is released, so that another worker can have it.
 START_WITHIN_S: Final = 5.0
 #: The nominal duration of a recovered lease. It only determines how soon a renewal is retried.
@@ -149,6 +151,11 @@ class LeaseTable:
         """Return the time since a lease was received, or 0 if it has ended."""
         lease = self._leases.get(fence)
         return 0.0 if lease is None else now - lease.granted_at
+
+    def is_ending(self, fence: int) -> bool:
+        """Check whether a lease has ended, or is about to reach its longest duration."""
+        lease = self._leases.get(fence)
+        return lease is None or lease.lease_s < LAST_RENEWAL_S
 
     def has_fetched(self, fence: int) -> bool:
         """Check whether a lease is still held and its execution has used the worker's HTTP client."""

@@ -62,6 +62,8 @@ BATCH_BYTES: Final = 4 * 1024 * 1024
 MAX_CONCURRENT_UPLOADS: Final = 4
 #: A task is reported as failed after the root has been unable to read this many uploads.
 MAX_UNREADABLE_ATTEMPTS: Final = 3
+#: The results that wait for room in the root's store take turns to ask for it, at this interval.
+ROOM_INTERVAL_S: Final = 0.5
 
 HOLD_DISK: Final = "the disk is full"
 HOLD_BACKLOG: Final = "too many results are waiting for the root"
@@ -108,6 +110,7 @@ class Hooks:
         restore_lease: restores the lease of a result from a previous boot during its upload.
         defer: releases a deferred task and backs off.
         abandon: releases a task whose result cannot be delivered.
+        keep_waiting: frees the slot of a result that waits for room. Returns False if its lease is ending.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         handle_local_failure: releases a failed task and returns True if the worker itself caused the failure.
@@ -131,6 +134,7 @@ class Hooks:
     batch_wait_s: Callable[[float], float] = lambda _ran_s: 0.0
     uploaded: Callable[[], None] = lambda: None
     stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None
+    keep_waiting: Callable[[int], bool] = lambda _fence: False
 
 
 class Uploads:
@@ -147,7 +151,7 @@ class Uploads:
         provide: called with the root CIDs of each uploaded result, to advertise them to peers.
         term: returns the ledger's current term.
         awaits_pay: checks whether a voucher is still expected for a result.
-        reserve_space: asks the root whether it has room for a result of a given size.
+        reserve_space: asks the root whether it has room for a result of a given size. None means unknown.
         track: records the root CIDs of a job's result that may stay on disk.
     """
 
@@ -166,7 +170,7 @@ class Uploads:
         term: Callable[[], int] = lambda: 0,
         awaits_pay: Callable[[Done], bool] = lambda _: False,
         send_bundle: SendBundle | None = None,
-        reserve_space: Callable[[TaskId, int], Awaitable[bool]] | None = None,
+        reserve_space: Callable[[TaskId, int], Awaitable[bool | None]] | None = None,
         track: Callable[[JobId, Iterable[Cid]], None] = lambda _job, _cids: None,
     ) -> None:
         self._reserve_space = reserve_space
@@ -194,6 +198,9 @@ class Uploads:
         # These channels are bounded indirectly, by the limit on the journal's backlog.
         self._put_small, self._small = trio.open_memory_channel[JournalRecord](math.inf)
         self._put_large, self._large = trio.open_memory_channel[JournalRecord](math.inf)
+        self._put_waiting, self._waiting = trio.open_memory_channel[JournalRecord](math.inf)
+        #: The results that the root has no room for. Their jobs are paused, so they are not part of the backlog.
+        self._refused: dict[Key, JournalRecord] = {}
         self._recovered: set[Key] = set()
         #: The first error since the disk became full. The stall's message must not alternate between files.
         self._disk_error: StoreFull | None = None
@@ -307,6 +314,7 @@ class Uploads:
         """Upload and report queued results until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._upload_small)
+            nursery.start_soon(self._wait_for_room)
             for _ in range(MAX_CONCURRENT_UPLOADS):
                 nursery.start_soon(self._upload_large)
 
@@ -314,23 +322,50 @@ class Uploads:
         async for record in self._large:
             if await self._admit(record):
                 await self._upload([record])
+            else:
+                self._put_waiting.send_nowait(record)
 
     async def _admit(self, record: JournalRecord) -> bool:
-        """Reserve space for a result. If the root has none, release the task, so that other jobs can use its slot."""
+        """Reserve space for a result. If the root has none, free its slot for other jobs, but keep its lease."""
+        if await self._reserve(record) is not False:
+            return True
+        log.warning("result_waits", task_id=record.task, fence=record.fence, why="the root's store has no room")
+        self._refused[record.key] = record
+        self._hooks.keep_waiting(record.fence)
+        self._check_backlog()
+        return False
+
+    async def _reserve(self, record: JournalRecord) -> bool | None:
         if self._reserve_space is None or self.is_resubmitted(record.task):  # it may have earned a reward already
             return True
         refs = decode_manifest(record.manifest or b"").new_content_refs()
         size_bytes = record.frame_bytes + await self._storage.measure([ref.cid for ref in refs])
-        if await self._reserve_space(record.task, size_bytes):
-            return True
-        log.warning("result_kept", task_id=record.task, fence=record.fence, why="the root's store has no room")
+        return await self._reserve_space(record.task, size_bytes)
+
+    async def _wait_for_room(self) -> None:
+        """Upload each refused result once the root has room, or release its task before its lease runs out."""
+        async for record in self._waiting:
+            if not self._hooks.keep_waiting(record.fence):
+                await self._give_up(record)
+            elif await self._reserve(record):
+                self._refused.pop(record.key, None)
+                self._queue_upload(record)
+            else:
+                self._put_waiting.send_nowait(record)
+                for _, fence in list(self._refused):
+                    if not self._hooks.keep_waiting(fence):  # it could expire before its turn
+                        self._hooks.abandon(fence)
+                await trio.sleep(ROOM_INTERVAL_S)
+
+    async def _give_up(self, record: JournalRecord) -> None:
+        log.warning("result_kept", task_id=record.task, fence=record.fence, why="its lease has ended")
         self._hooks.abandon(record.fence)
         self._storage.release(record.fence)
         await self.shelve(record)
-        if self._journal.owed_bytes > self._max_backlog_bytes:  # keeping it would stall this worker
+        self._refused.pop(record.key, None)
+        if self._has_backlog():  # keeping it would stall this worker
             self._journal.delete(*record.key)
-            self._check_backlog()
-        return False
+        self._check_backlog()
 
     async def _upload_small(self) -> None:
         """Upload one batch at a time. The next one fills until the root responds, so a busy root gets larger ones."""
@@ -357,6 +392,8 @@ class Uploads:
                 if record.key in lost:
                     log.error("result_lost", reason=lost[record.key])
                     await self._fail(record, lost[record.key])
+                elif record.key in self._refused:
+                    self._put_waiting.send_nowait(record)
                 else:
                     await self._report(record)
         self._hooks.uploaded()
@@ -441,8 +478,12 @@ class Uploads:
                 self._hooks.resume(HOLD_DISK)
                 return result
 
+    def _has_backlog(self) -> bool:
+        refused_bytes = sum(record.size_bytes for record in self._refused.values())
+        return self._journal.owed_bytes - refused_bytes > self._max_backlog_bytes
+
     def _check_backlog(self) -> None:
-        if self._journal.owed_bytes > self._max_backlog_bytes:
+        if self._has_backlog():
             self._hooks.hold(HOLD_BACKLOG)
             hint = "check that the root is accepting results, or raise the worker's --max-disk"
             self._hooks.stalled(HOLD_BACKLOG, SwarmError(HOLD_BACKLOG, hint=hint))

@@ -52,7 +52,9 @@ async def test_largest_job_pauses_until_there_is_room(tmp_path: Path, database: 
         assert job in {grant["task"]["job"] for grant in (await alice.poll(want=2))["grants"]}
 
 
-async def test_result_that_does_not_fit_pauses_only_its_job(tmp_path: Path, database: str) -> None:
+async def test_result_that_does_not_fit_pauses_only_its_job(
+    tmp_path: Path, database: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with running_api(tmp_path, ledger=database, host_rate=0, max_disk=1_000_000) as api:
         alice, bob = await api.worker("alice"), await api.worker("bob")
         first, second = await start_job(api, alice), await start_job(api, bob)
@@ -60,7 +62,14 @@ async def test_result_that_does_not_fit_pauses_only_its_job(tmp_path: Path, data
         assert await reserve(bob, second, 600_000) == 429
         assert await reserve(bob, first, 990_000) == 507  # without the lease, this pauses nothing
         assert await reserve(bob, second, 990_000) == 507
-        assert list(api.server.ledger.reader.list_space_pauses()) == [second["task"]["job"]]
+        list_pauses = api.server.ledger.reader.list_space_pauses
+        assert list(list_pauses()) == [second["task"]["job"]]
+
+        (pause,) = list_pauses().values()
+        assert await reserve(bob, second, 10**15) == 507
+        assert list_pauses()[second["task"]["job"]].since > pause.since
+        monkeypatch.setattr("rendezvous.store.space.AWAITED_S", 0)
+        await wait_for(lambda: not list_pauses())
 
 
 async def test_only_a_drop_ins_job_expires(tmp_path: Path, database: str, monkeypatch: pytest.MonkeyPatch) -> None:

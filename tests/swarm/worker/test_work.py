@@ -9,6 +9,7 @@ import urllib.request
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -18,14 +19,15 @@ import trio
 from trio.testing import MockClock
 
 from swarm import __version__
+from swarm.api.client import ApiClient
 from swarm.content.bundle import read_bundle
 from swarm.content.frames import decompress
 from swarm.content.manifest import UrlOutcome
 from swarm.crawler.parsing.parser import open_parser
-from swarm.errors import ApiError
+from swarm.errors import ApiError, IpfsUnreachable
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.registry import load_executors
-from swarm.model import Cid, Status
+from swarm.model import Cid, RefusalCode, Status
 from swarm.net.bind import Bind
 from swarm.protocol.identity import Identity
 from swarm.storage.blocks import BlockStore
@@ -120,6 +122,7 @@ async def running_worker(
     fetched: Callable[[str], None] = lambda _: None,
     send_blocks: SendBlocks = upload_all,
     send_bundle: SendBundle | None = None,
+    reserve_space: Callable[[str, int], Any] | None = None,
     is_online: Callable[[], bool] = lambda: True,
     **settings: Any,
 ) -> AsyncIterator[RunningWorker]:
@@ -150,6 +153,7 @@ async def running_worker(
                 open_uploader=lambda: ipfs,
                 send_blocks=send_blocks,
                 send_bundle=send_bundle,
+                reserve_space=reserve_space,
                 rng=random.Random(1),
                 network=NetworkCheck(probe),
             )
@@ -208,6 +212,39 @@ async def test_task_is_executed_and_reported(tmp_path: Path, api: MemoryApi, ipf
     assert task.result is not None
     assert (task.result.task, task.result.worker) == (task.body.id, ALICE.address)
     assert task.result.versions == {"swarm": __version__, "noop": "1"}
+
+
+@pytest.mark.parametrize("size", [100_000, 2_000_000])
+async def test_result_keeps_its_lease_until_the_root_has_room(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, size: int
+) -> None:
+    refused, has_room = trio.Event(), trio.Event()
+
+    async def reserve(_task: str, _size_bytes: int) -> bool:
+        refused.set()
+        return has_room.is_set()
+
+    async def send(bundle: bytes, *, via_session: bool) -> bool:
+        if not has_room.is_set():
+            raise IpfsUnreachable("root", "full") from ApiError(RefusalCode.STORE_FULL, "full")
+        ipfs.put_blocks((cid, decompress(frame)) for cid, frame in read_bundle(bundle))
+        return True
+
+    async with running_worker(tmp_path, api, ipfs, send_bundle=send, reserve_space=reserve):
+        task = api.submit(spec={"size": size})
+        await refused.wait()
+        fence = (await api.until_status(task, Status.ACTIVE)).fence
+        await api.until_status(api.submit(), Status.COMPLETED)
+        has_room.set()
+        assert (await api.until_status(task, Status.COMPLETED)).fence == fence
+
+
+async def test_other_reservations_delay_an_upload_for_a_minute(autojump_clock: MockClock) -> None:
+    async def refuse(_path: str, _body: bytes) -> bytes:
+        raise ApiError(RefusalCode.RATE_LIMITED, "ask again")
+
+    with trio.fail_after(61):
+        assert await ApiClient.reserve_space(SimpleNamespace(_post=refuse), "task", 1)
 
 
 async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
