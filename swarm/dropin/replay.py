@@ -31,10 +31,7 @@ __all__: list[str] = []
 
 _POLL_S: Final = 0.5
 _CACHED_RESULTS: Final = 16
-_LOCAL_NOTICE: Final = (
-    "Reusing results from this machine. What calls did through C libraries or\n"
-    "subprocesses was not recorded; see docs/reference/resuming.md."
-)
+_LOCAL_NOTICE: Final = "Reusing local results. Only files that calls used through Python were checked."
 
 
 class _EarlierJobs:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import hashlib
+import math
 import os
 import sys
 import textwrap
@@ -20,8 +21,8 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickling import remove_volatile
 from swarm.files.tracking import LOCK, Tracker
 from swarm.formatting.counts import number_of
-from swarm.resuming.records import Defined, Delivered, Sent, TaskKey
-from swarm.resuming.runs import Attempt, Runs, is_script_or_log
+from swarm.resuming.records import Defined, Delivered, Sent, TaskKey, identify
+from swarm.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 
 __all__: list[str] = []
 
@@ -86,7 +87,7 @@ class Recorder:
             _program.trackers[tracker.layout.shared] = tracker
             tracker.on_write = history.note_write
             changed = {*changed, *history.list_paths(tracker.layout.shared)}
-        elif not changed:
+        elif not changed and not history.opened:
             return
         history.observe(changed, tracker.stamps)
         self._position = history.position
@@ -124,7 +125,8 @@ class Recorder:
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
         """Warn if a call that runs again has already appended to a file on the local swarm."""
         for path in filter(None, (self.runs.local_tasks.appended.get(attempt.task) for attempt in attempts)):
-            NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
+            if 0 < identify(path, math.inf).changed_ns < STARTED_NS:  # otherwise, the program has started it afresh
+                NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
 
     def _find_change(self, attempt: Attempt) -> str | None:
         local_tasks = self.runs.local_tasks
@@ -155,6 +157,9 @@ def _finish() -> None:
         runs.journal.discard()
     elif error is None and not is_interrupted:
         runs.journal.mark(is_finished=True)
+    if _program.reused:
+        names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
+        NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
         NOTICES.add(
             f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"

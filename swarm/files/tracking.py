@@ -29,9 +29,17 @@ _MAX_PAUSE_S: Final = 0.1
 #: The files that were opened last may still be open, so they are checked for every call.
 _RECENT_FILES: Final = 4
 #: The audit events that change files, and the number of their first arguments that are paths.
-_WRITES: Final = {"open": 1, "os.mkdir": 1, "os.remove": 1, "os.rename": 2, "os.truncate": 1, "sqlite3.connect": 1}
+_WRITES: Final = {
+    "open": 1,
+    "os.mkdir": 1,
+    "os.remove": 1,
+    "os.rename": 2,
+    "os.rmdir": 1,
+    "os.truncate": 1,
+    "sqlite3.connect": 1,
+}
 #: After these, any file may have changed.
-_UNKNOWN_WRITES: Final = frozenset({"os.link", "os.rmdir", "os.symlink", "os.system", "subprocess.Popen"})
+_UNKNOWN_WRITES: Final = frozenset({"os.link", "os.symlink", "os.system", "subprocess.Popen"})
 
 #: It is held while shared files are read or changed. All of a program's pools share them.
 LOCK: Final = threading.RLock()
@@ -86,10 +94,11 @@ class Tracker:
     def request_listing(self) -> None:
         self._needs_listing = True
 
-    def note_write(self, file: Any) -> None:
+    def note_write(self, file: Any, *, removes_directory: bool) -> None:
         path = self.layout.resolve(os.fsdecode(file))
         if find_root(path, self.layout.shared):
             with LOCK:
+                self._needs_listing |= removes_directory
                 self._written.add(path)
                 self._recent.append(path)
                 self.on_write(path)
@@ -153,13 +162,15 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
         return
     if getattr(_thread, "is_applying", False) or (event == "open" and not args[2] & os.O_ACCMODE):
         return
+    if event in ("os.remove", "os.rmdir") and args[-1] not in (None, -1):
+        return  # the path is relative to a descriptor; rmtree ends with one that is not
     for tracker in _list_trackers():
         if event in _UNKNOWN_WRITES or (event == "os.rename" and os.path.isdir(args[0])):
             tracker.request_listing()
             continue
         with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
             for file in args[: _WRITES[event]]:
-                tracker.note_write(file)
+                tracker.note_write(file, removes_directory=event == "os.rmdir")
 
 
 os.register_at_fork(after_in_child=_trackers.clear)

@@ -47,8 +47,8 @@ class Broker:
     def report_calls(self, job: JobId, finished: int, submitted: int) -> None:
         self._progress.set_calls(job, finished, submitted)
 
-    def finish(self) -> None:
-        self._progress.summarize()
+    def finish(self, *, has_failed: bool) -> None:
+        self._progress.summarize(has_failed=has_failed)
 
     def run(self, listener: socket.socket, program: psutil.Process) -> None:
         """Serve requests until the program has ended."""

@@ -81,9 +81,11 @@ class Progress:
             self._rows = rows
             os.write(_STDERR, text.encode())
 
-    def summarize(self) -> None:
+    def summarize(self, *, has_failed: bool = False) -> None:
         self._unfinished.clear()
         self.draw(is_visible=False)
+        if has_failed:
+            return
         if self.is_local is None:
             summary = "Nothing ran on workers, because the program used no pool of processes."
         elif self._is_terminal and self._workers:

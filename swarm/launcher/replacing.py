@@ -50,7 +50,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _replace_class(multiprocessing.pool.Pool, Pool)
     sys.meta_path.insert(0, _JoblibFinder())
     _detach_logger(logging.getLogger("swarm.pool"))
-    atexit.register(close_in_process, os.getpid(), broker.finish)
+    atexit.register(close_in_process, os.getpid(), lambda: broker.finish(has_failed=hasattr(sys, "last_value")))
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

@@ -43,10 +43,12 @@ class History:
 
     Attributes:
         position: That of the next event.
+        overwritten: The files that valid calls saw, and that their program changed afterwards.
     """
 
     def __init__(self, journal: Journal, run: int, started_ns: int) -> None:
         self.position = run << RUN_SHIFT
+        self.overwritten: Final[set[bytes]] = set()
         self._start: Final = self.position
         self._journal: Final = journal
         self._started_ns: Final = started_ns
@@ -64,15 +66,15 @@ class History:
         self._restored: Final[dict[bytes, int]] = {}
         #: The paths that the program has opened for writing, and those of them that have not been examined since.
         self._own: Final[set[bytes]] = set()
-        self._opened: Final[set[bytes]] = set()
+        self.opened: Final[set[bytes]] = set()
         self._comparisons: Final[dict[int, _Comparison]] = {}
         self._complete_interrupted()
 
     def note_write(self, name: str) -> None:
         path = os.fsencode(name)
-        if path not in self._opened:
+        if path not in self.opened:
             self._own.add(path)
-            self._opened.add(path)
+            self.opened.add(path)
             self._save([self._create(path, PROGRAM, None)])
 
     def list_paths(self, roots: Sequence[str]) -> Iterator[str]:
@@ -81,7 +83,7 @@ class History:
     def observe(self, names: Iterable[str], stamps: Mapping[str, Stamp]) -> None:
         """Record the changes to some paths, given a listing."""
         events = []
-        for name in {*names, *map(os.fsdecode, self._opened)}:
+        for name in {*names, *map(os.fsdecode, self.opened)}:
             path = os.fsencode(name)
             identity = _identify_stamp(stamps.get(name))
             known = self._by_path[path][-1].identity if path in self._by_path else ABSENT
@@ -90,7 +92,7 @@ class History:
                     identity = identify(path, 0)
                 events.append(self._create(path, PROGRAM if path in self._own else OUTSIDE, identity))
             self._recheck(path)
-        self._opened.clear()
+        self.opened.clear()
         self._save(events)
 
     def close(self) -> None:
@@ -166,9 +168,13 @@ class History:
 
         if is_same(events[-1]):
             return True
-        return events[-1].position < self._start and all(
-            one.author != OUTSIDE or is_same(one) for one in events[count:]
-        )
+        if events[-1].position >= self._start or any(
+            one.author == OUTSIDE and not is_same(one) for one in events[count:]
+        ):
+            return False
+        if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
+            self.overwritten.add(path)
+        return True
 
     def _is_restored(self, before: Sequence[Event], position: int, writer: int) -> bool:
         """Return whether the calls that had last changed a file before a position are all being repeated."""

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from swarm.content.layout import find_root
 from swarm.files.arguments import iter_paths
-from swarm.functions.wrappers import find_caller, get_package, watch_method
+from swarm.functions.wrappers import Wrapper, find_caller, get_package, replace_everywhere, watch_method
 from swarm.resuming.records import (
     ABSENT,
     Identity,
@@ -58,6 +58,7 @@ class Witness:
         self._temporary: list[str] = []
         sys.addaudithook(self._audit)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
+        replace_everywhere([Wrapper(os.stat, self._note_status, self._note_status)])
         for name in ("stdout", "stderr"):
             with contextlib.suppress(AttributeError):
                 stream = getattr(sys, name)
@@ -137,10 +138,17 @@ class Witness:
         if _matters(path) and not find_root(path, self._temporary):
             self._note(kind, os.fsencode(path))
 
+    def _note_status(self, _outcome: object, path: Any, **_options: object) -> None:
+        if self._is_called_by_program():
+            self._note_path("file", path)
+
     def _note_variable(self, _variables: object, key: str | bytes) -> None:
-        frame = None if self._index is None or isinstance(key, bytes) else find_caller()  # observe() uses bytes
-        if frame is not None and _matters(frame.f_code.co_filename) and get_package(frame) != "swarm":
+        if isinstance(key, str) and self._is_called_by_program():  # observe() uses bytes
             self._note("variable", os.fsencode(key))
+
+    def _is_called_by_program(self) -> bool:
+        frame = None if self._index is None else find_caller()
+        return frame is not None and _matters(frame.f_code.co_filename) and get_package(frame) != "swarm"
 
     def _note(self, kind: str, name: bytes) -> None:
         identity = observe(kind, name, math.inf)

@@ -140,11 +140,21 @@ def combine(bound, kind):
     with tempfile.TemporaryDirectory() as directory:
         os.system(f"cp {bound} {directory}/copy")
         copy = pathlib.Path(directory, "copy").read_text()
-    return kind in {"a", "b", "c", "d"} and read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy
+    return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
 print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
 """
     write_files(caller.home, dict.fromkeys(("cached", "mapped", "bound"), "0"))
-    for name, expected in (("first", "000"), ("other", "000"), ("cached", "100"), ("mapped", "110"), ("bound", "111")):
+    edits = {"first": "000", "other": "000", "cached": "100", "mapped": "110", "bound": "111", "new": "True"}
+    for name, expected in edits.items():
         write_files(caller.home, {name: "1"})
         done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
         assert (done.stdout, "Reused" in done.stderr) == (f"{expected}\n", name == "other"), done.stderr
+
+
+def test_the_working_directory_can_be_shared_and_an_overwritten_input_is_named(caller):
+    source = "import multiprocessing, pathlib\nfile = pathlib.Path('n')\n"
+    source += "print(multiprocessing.Pool().apply(file.read_text))\nfile.write_text('100')"
+    write_files(caller.home / "whole", {"n": "1", "main.py": source})
+    for _ in range(2):
+        done = caller.run("env", "-C", "whole", SWARM, "python", "--files", ".", "--resume", "main.py")
+    assert done.stderr.endswith("overwrote: n\nReused the results of 1 of 1 call.\n"), done.stderr
