@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
 import attrs
 import msgspec
@@ -38,10 +38,13 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
+F = TypeVar("F", bound=CallFuture[Any])
+
 MIN_POLL_INTERVAL_S: Final = 0.05
 MAX_POLL_INTERVAL_S: Final = 1.0
 #: The results of an attached job beyond this size wait in a temporary file.
 MAX_ATTACHED_BYTES: Final = 128_000_000
+_IMMUTABLE_TYPES: Final = (bytes, str, int, float)
 
 _log = logging.getLogger("swarm.pool")
 
@@ -71,7 +74,7 @@ class _Spool:
 
 
 class _AttachedFuture(CallFuture[Any]):
-    """A future that keeps its value in ``spool``, if it has one."""
+    """A future that keeps its value in ``spool``, if it has one. A mutable value stays in memory once it is read."""
 
     spool: _Spool | None = None
     _load: Callable[[], object] | None = None
@@ -84,8 +87,33 @@ class _AttachedFuture(CallFuture[Any]):
         super().set_result(result)
 
     def result(self, timeout: float | None = None) -> Any:
-        value = super().result(timeout)
-        return value if self._load is None else self._load()
+        super().result(timeout)
+        with self._condition:
+            if self._load is None:
+                return self._result
+            value = self._load()
+            if type(value) not in _IMMUTABLE_TYPES:
+                self._result = value
+                self._load = None
+            return value
+
+
+class _PolledFuture(CallFuture[Any]):
+    """A future whose callbacks get a thread when it finishes, so that they can wait for other futures."""
+
+    _done_callbacks: list[object]
+
+    def __init__(self, start_thread: Callable[[Callable[[], object], str], None]) -> None:
+        super().__init__()
+        self._start_thread = start_thread
+
+    def _invoke_callbacks(self) -> None:
+        if self._done_callbacks:
+            invoke = super()._invoke_callbacks  # type: ignore[misc]
+            try:
+                self._start_thread(invoke, "pool_callbacks")
+            except RuntimeError:  # the interpreter is exiting, or has too many threads
+                invoke()
 
 
 @attrs.define
@@ -115,7 +143,7 @@ class Collector:
                 self._threads.start(self._poll, "pool_collect")
             call = self._followed.get(task)
             if call is None or call.future.done():
-                call = self._followed[task] = _Followed(_create_future(task))
+                call = self._followed[task] = _Followed(_bind(_PolledFuture(self._start_thread), task))
                 self._threads.start(partial(self._look_up, task, call.future, call.looked_up), "pool_look_up")
             return call.future, call.looked_up
 
@@ -134,18 +162,22 @@ class Collector:
             if key not in calls or calls[key][0] < view.id:  # a call that was repeated has several tasks
                 calls[key] = (view.id, routes[call.function])
         ordered = (calls[key] for key in sorted(calls, key=lambda key: key[0]))
-        waiting = {task: (_create_future(task), route) for task, route in ordered}
+        waiting = {task: (_bind(_AttachedFuture(), task), route) for task, route in ordered}
         futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
         _warn_if_partial(status, len(futures))
         if waiting:
-            with self._lock:
-                self._threads.start(partial(self._receive, client, job, waiting), "pool_collect")
+            self._start_thread(partial(self._receive, client, job, waiting), "pool_collect")
         return futures
 
     def close(self) -> None:
-        self._threads.stop()
+        self._threads.stopped.set()
         _fail_all([call.future for call in list(self._followed.values())], None)
+        self._threads.stop()
         self._resources.close()
+
+    def _start_thread(self, target: Callable[[], object], name: str) -> None:
+        with self._lock:
+            self._threads.start(target, name)
 
     def _connect(self) -> Client:
         with self._lock:
@@ -215,8 +247,7 @@ def _warn_if_partial(job: JobView, calls: int) -> None:
         _log.warning("Job %s may be incomplete: its program %s. Calls submitted: %d.", job.id, state, calls)
 
 
-def _create_future(task: TaskId) -> _AttachedFuture:
-    future = _AttachedFuture()
+def _bind(future: F, task: TaskId) -> F:
     assign_id(future, task)
     mark_running(future)  # several readers may share it, so none of them can cancel it
     return future

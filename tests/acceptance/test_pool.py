@@ -8,12 +8,12 @@ import hashlib
 import itertools
 import json
 import os
+import queue
 import random
 import signal
 import sys
 import textwrap
 import threading
-import weakref
 from pathlib import Path, PurePosixPath
 
 import numpy as np
@@ -208,20 +208,25 @@ def test_attach_warns_of_an_unfinished_map_and_keeps_large_results_on_disk(clien
     caplog.clear()
 
     futures = pool.attach(first.job)
-    value = weakref.ref(result(futures[0]))
-    assert (result(futures[-1]), value(), result(futures[0])) == ({2}, None, {1})
+    result(futures[0]).add(3)
+    assert (futures[-1].exception(TEST_TIMEOUT_S), futures[-1]._result) == (None, None)
+    assert (result(futures[-1]), result(futures[0])) == ({2}, {1, 3})
     assert "may be incomplete" not in caplog.text
 
 
-def test_one_thread_follows_all_futures(client, pool, tmp_path):
-    gate, threads = tmp_path / "gate", []
+@pytest.mark.parametrize("shuts_down", [False, True])
+def test_one_thread_follows_futures_whose_callbacks_wait_for_each_other(client, pool, tmp_path, shuts_down):
+    gate, errors = tmp_path / "gate", queue.Queue()
     with swarm.Pool(client=client) as first:
         futures = [pool.get_future(first.submit(tasks.wait_for, str(gate), n).id) for n in range(4)]
-        for future in futures:
-            future.add_done_callback(lambda _: threads.append(threading.current_thread()))
+        threads = [thread.name for thread in threading.enumerate()]
+        for future, other in zip(futures, reversed(futures), strict=True):
+            future.add_done_callback(lambda _, other=other: errors.put(other.exception(TEST_TIMEOUT_S)))
+        if shuts_down:
+            pool.shutdown()
         gate.touch()
-        assert [*map(result, futures)] == [0, 1, 2, 3]
-    assert len(set(threads)) == 1
+        assert [errors.get(timeout=TEST_TIMEOUT_S) is not None for _ in futures] == [shuts_down] * 4
+    assert threads.count("pool_collect") == 1
 
 
 def test_result_of_equal_blocks_is_archived(client, tmp_path):
