@@ -151,5 +151,13 @@ class FaultRecord:
         return Refusal(RefusalCode.PASSED_OVER, message, retry_after_s=retry_after_s)
 
 
+def widen_scope(host: str) -> str:
+    """Return a scope as ``KIND/REQUESTER``, without its function and job. Other hosts are unchanged."""
+    if not is_scope(host):
+        return host
+    name, _, owner = host.partition(SCOPE_SEPARATOR)
+    return name.partition(":")[0] + SCOPE_SEPARATOR + owner
+
+
 def is_scope(host: str) -> bool:
     return host.startswith(KIND_PREFIX) and SCOPE_SEPARATOR in host

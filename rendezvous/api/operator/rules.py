@@ -29,7 +29,7 @@ from rendezvous.ledger.models.admin_ops import (
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.faults import is_scope
+from rendezvous.policy.faults import is_scope, widen_scope
 from rendezvous.policy.pauses import Scope, check_paused, pauses_of
 from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.errors import MalformedInput
@@ -173,12 +173,15 @@ async def _resolve_worker(server: ApiServer, worker_id: str) -> WorkerRef | Refu
     return ref if stored is not None else unknown_worker(worker_id)
 
 
-async def _find_quarantined(server: ApiServer, worker_id: str, host: str) -> WorkerRef | Refusal:
-    """Look up a quarantined worker by ID, even if it has since been removed from the worker list."""
+async def _find_quarantined(server: ApiServer, worker_id: str, host: str) -> tuple[WorkerRef, list[str]] | Refusal:
+    """Return a worker and its quarantines that ``host`` covers, even if it has been removed from the worker list."""
     address, _, instance = worker_id.partition(":")
     now = server.ledger.now()
-    quarantines = await server.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, host)))
-    matches = [quarantine.worker for quarantine in quarantines if instance in ("", quarantine.worker.instance)]
+    quarantines = await server.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, None)))
+    matches: dict[WorkerRef, list[str]] = {}
+    for quarantine in quarantines:
+        if instance in ("", quarantine.worker.instance) and host in (quarantine.host, widen_scope(quarantine.host)):
+            matches.setdefault(quarantine.worker, []).append(quarantine.host)
     if not matches:
         return Refusal(
             RefusalCode.NOT_FOUND,
@@ -189,17 +192,19 @@ async def _find_quarantined(server: ApiServer, worker_id: str, host: str) -> Wor
         return Refusal(
             RefusalCode.BAD_REQUEST, f"{address} has several workers quarantined on {host}; specify one of: {ids}"
         )
-    return matches[0]
+    return matches.popitem()
 
 
 async def _lift_quarantine(server: ApiServer, operator: str, rule: RuleCall) -> RuleView | Refusal:
-    host = rule.host or ""
-    ref = await _find_quarantined(server, rule.worker or "", host)
-    if isinstance(ref, Refusal):
-        return ref
-    refusal = await server.ledger.call(LiftQuarantine(worker=ref, host=host, who=operator, why=rule.why))
-    if refusal is not None:
-        return refusal
+    found = await _find_quarantined(server, rule.worker or "", rule.host or "")
+    if isinstance(found, Refusal):
+        return found
+    ref, hosts = found
+    refusals = [
+        await server.ledger.call(LiftQuarantine(worker=ref, host=host, who=operator, why=rule.why)) for host in hosts
+    ]
+    if refusals[0] is not None and None not in refusals:
+        return refusals[0]
     server.waker.wake_all()
     return copy_as(RuleView, rule, who=operator, worker=id_of(ref))
 

@@ -169,9 +169,10 @@ def _print_workers(views: Sequence[Mapping[str, Any]]) -> None:
         columns += ["paid", "pending"]
         rows = [[*row, *_list_earnings(view)] for row, view in zip(rows, views, strict=True)]
     if any("active_calls" in worker for worker in views):
-        columns += ["cores busy", "functions", "memory"]
-        rows = [[*row, *_list_call_columns(view)] for row, view in zip(rows, views, strict=True)]
+        columns += ["cores busy", "functions"]
+        rows = [[*row, _format_cores(view), _format_functions(view)] for row, view in zip(rows, views, strict=True)]
     _add_senders(columns, rows, views)
+    _add_memory(columns, rows, views)
     print_table(columns, rows, empty="no workers yet", optional=_list_optional_columns(columns), cut=("name",))
 
 
@@ -209,9 +210,12 @@ def _list_optional_columns(columns: Sequence[str]) -> list[str]:
     return [name for name in optional if name in columns]
 
 
-def _list_call_columns(worker: Mapping[str, Any]) -> tuple[object, ...]:
-    memory_bytes = worker.get("memory_bytes")
-    return _format_cores(worker), _format_functions(worker), format_bytes(memory_bytes) if memory_bytes else None
+def _add_memory(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
+    """Add the column of memory, but only on a terminal, because scripts read the others by position."""
+    if "functions" in columns and sys.stdout.isatty():
+        columns.append("memory")
+        for row, view in zip(rows, views, strict=True):
+            row.append(format_bytes(view["memory_bytes"]) if view.get("memory_bytes") else None)
 
 
 def _format_cores(worker: Mapping[str, Any]) -> str | None:

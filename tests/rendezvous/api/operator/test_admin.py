@@ -315,6 +315,18 @@ async def test_quarantine_can_be_lifted_after_worker_was_revoked(tmp_path: Path)
         assert "quarantines" not in (await api.operator.get("/v1/status")).data
 
 
+async def test_unquarantine_covers_all_sent_code_of_a_requester(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        ref = WorkerRef("0x" + "a1" * 20, "peer-1")
+        kept = {"fn.code:lab.fit/bob", "fn.lab.fit/alice", "fn.code"}
+        for host in (*kept, "fn.code:lab.fit/alice", "fn.code:lab.plot/alice", "fn.code:lab.fit:job/alice"):
+            await api.server.ledger.call(Quarantine(worker=ref, host=host, for_s=60.0, who="olga", why=WHY))
+        for host in ("fn.code:lab.fit/alice", "fn.code/alice"):
+            response = await api.operator.post("/v1/admin/unquarantine", {"worker": ref.address, "host": host})
+            assert response.status == 200
+        assert {item["host"] for item in (await api.operator.get("/v1/status")).data["quarantines"]} == kept
+
+
 async def test_unquarantine_rejects_ambiguous_address(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         first, second = WorkerRef("0x" + "a1" * 20, "peer-1"), WorkerRef("0x" + "a1" * 20, "peer-2")
