@@ -36,6 +36,8 @@ ISOLATED_LABEL: Final = "code-isolated"
 PARTS_LABEL: Final = "argument-parts"
 #: The name of such an input among a call's files.
 PART_NAME: Final = "argument-part"
+#: In the ``meta`` of a call that was sent again with whole arguments, the task that had them in parts.
+REPLACES_KEY: Final = "replaces"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.

@@ -280,6 +280,8 @@ class Dispatcher:
     def _forget(self, call: PendingCall) -> None:
         with self._changed:
             self._pending.pop(call.number, None)
+            if self._session is not None:
+                self._session.tasks.copies.discard(call.number)
             self._protected.discard(call.number)
             self._protect_oldest()
             if not self._pending:
@@ -295,6 +297,7 @@ class Dispatcher:
         with ExitStack() as resources:
             try:
                 session = open_session(resources)
+                resources.callback(session.tasks.copies.clear)
             except BaseException as exc:
                 self.connected.set_exception(exc)
                 raise
@@ -461,6 +464,7 @@ class Dispatcher:
             self.on_poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
+            session.tasks.withdraw_stranded(self._list_pending())
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)

@@ -6,19 +6,22 @@ import base64
 import math
 import threading
 import time
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from cachetools import TTLCache
 
-from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, PARTS_LABEL, Call, SentCode
+from swarm.content.call_values import InputFile
+from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, PARTS_LABEL, REPLACES_KEY, Call, SentCode
 from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
 from swarm.errors import UnsupportedValue
 from swarm.functions.paths import sign_arguments
 from swarm.jobs.job_options import JobOptions
-from swarm.model import JobId
+from swarm.model import JobId, Status
+from swarm.pool.argument_copies import ArgumentCopies
 from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
 from swarm.pool.routes import Route
 from swarm.pool.uploads import ArgumentUploader, Block
@@ -47,6 +50,7 @@ class TaskBuilder:
         self._initializers: Final[dict[SentCode | None, Call]] = {}
         self._reads_parts: Final[TTLCache[tuple[str, ...], bool]] = TTLCache(math.inf, SUPPORT_LIFETIME_S)
         self.uploader: Final = ArgumentUploader(client, job)
+        self.copies: Final = ArgumentCopies()
 
     def build(self, draft: Draft, number: int, batch: dict[int, Block] | None = None) -> NewTask:
         """Return a call's task. Arguments that are added to ``batch`` must be uploaded before it is submitted."""
@@ -54,7 +58,7 @@ class TaskBuilder:
         arguments = self._choose_arguments(draft)
         labels = (*self._options.labels, *draft.route.labels)
         max_inline_bytes = MAX_INLINE_BYTES
-        if (rest := self._extract_parts(arguments, draft.route, labels)) is not None:
+        if (rest := self._extract_parts(arguments, number, draft.route, labels)) is not None:
             arguments = rest
             max_inline_bytes = 0  # the rest is stored encrypted too
             if draft.route.local is None:
@@ -75,20 +79,55 @@ class TaskBuilder:
         )
 
     def rebuild(self, call: PendingCall) -> NewTask:
-        """Return a copy of a call's last task with the code of its route. Only the root has kept its arguments."""
+        """Return a copy of a call's last task with the code of its route."""
         task = self._client.task(call.replaced[-1])
         labels = (*self._options.labels, *call.route.labels)
-        if PARTS_LABEL in task.requires.labels:
+        spec = task.spec | {"code": msgspec.to_builtins(call.route.code)}
+        meta = task.meta
+        if call.number in self.copies and self._has_only_old_workers(call):
+            data, parts = self.copies.take(call.number)
+            files = [file for file in msgspec.convert(task.spec, Call).files if file not in parts]
+            spec |= msgspec.to_builtins({"arguments": self._client.upload_input(self._job, data), "files": files})
+            meta = meta | {REPLACES_KEY: task.id}
+        elif PARTS_LABEL in task.requires.labels:
             labels += (PARTS_LABEL,)
         return NewTask(
             kind=task.kind,
-            spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
-            meta=task.meta,
+            spec=spec,
+            meta=meta,
             requires=msgspec.structs.replace(task.requires, labels=labels),
             reward_wei=str(self._options.reward_wei),
             max_attempts=task.max_attempts,
             max_run_s=call.definition.timeout_s,
         )
+
+    def withdraw_stranded(self, calls: Sequence[PendingCall]) -> None:
+        """Have calls repeated with whole arguments, if they have workers but none of those reads parts."""
+        groups: dict[tuple[str, ...], list[PendingCall]] = {}
+        for call in calls:
+            if call.number in self.copies:
+                groups.setdefault((call.route.kind, *call.route.labels), []).append(call)
+        for group in groups.values():
+            if self._has_only_old_workers(group[0]):
+                self._withdraw_waiting(group)
+
+    def _withdraw_waiting(self, calls: Sequence[PendingCall]) -> None:
+        by_task = {call.task_id: call for call in calls}
+        tasks = self._client.tasks(job=self._job, status=Status.PENDING)
+        stranded = [task.id for task in tasks if task.id in by_task and PARTS_LABEL in task.requires.labels]
+        for task in stranded:
+            by_task[task].withdrawn = task
+        self._client.cancel_tasks(stranded)
+
+    def _has_only_old_workers(self, call: PendingCall) -> bool:
+        kind = call.route.kind
+        labels = (*self._options.labels, *call.route.labels)
+        version = str(call.definition.version) if call.route.is_offered else None
+        return not self._count(kind, (*labels, PARTS_LABEL), version) and self._count(kind, labels, version) > 0
+
+    def _count(self, kind: str, labels: tuple[str, ...], version: str | None = None) -> int:
+        support = self._client.kind_support(kind, labels=labels, version=version, trusted=self._options.trusted_only)
+        return 0 if support is None else support.workers
 
     def _build_spec(
         self,
@@ -137,17 +176,29 @@ class TaskBuilder:
         batch[number] = cid, data
         return ContentRef(cid, len(data))
 
-    def _extract_parts(self, arguments: Encoded, route: Route, labels: tuple[str, ...]) -> Encoded | None:
-        if arguments.parts and (route.local is not None or self._all_read_parts(route.kind, labels)):
-            return arguments.extract_parts(self.uploader.upload_part)
-        return None
+    def _extract_parts(self, arguments: Encoded, number: int, route: Route, labels: tuple[str, ...]) -> Encoded | None:
+        if not (arguments.parts and (route.local is not None or self._all_read_parts(route.kind, labels))):
+            return None
+        parts: dict[InputFile, memoryview] = {}
+
+        def upload(content: memoryview) -> InputFile | None:
+            if (file := self.uploader.upload_part(content)) is not None:
+                parts[file] = content
+            return file
+
+        rest = arguments.extract_parts(upload)
+        if rest is not None and route.local is None and not route.confirms_errors:  # drop-ins are newer than 0.3.0
+            try:
+                self.copies.save(number, rest.data, parts)
+            except OSError:
+                return None
+        return rest
 
     def _all_read_parts(self, kind: str, labels: tuple[str, ...]) -> bool:
         """Return whether a call has workers, and would lose none by requiring ``PARTS_LABEL``."""
 
         def count(*added: str) -> int:
-            support = self._client.kind_support(kind, labels=labels + added, trusted=self._options.trusted_only)
-            return 0 if support is None else support.workers
+            return self._count(kind, labels + added)
 
         with self._lock:
             answer = self._reads_parts.get((kind, *labels))

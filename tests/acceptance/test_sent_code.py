@@ -142,6 +142,12 @@ def test_repeated_argument_is_sent_again_once_it_has_changed(lab, pool, function
     assert len({client.task(future.id).spec["files"][0]["cid"] for future in futures}) == 2
 
 
+def test_arguments_are_sent_whole_once_no_worker_reads_parts(pool, functions, monkeypatch):
+    monkeypatch.setattr("swarm.pool.tasks.PARTS_LABEL", "only-on-a-worker-that-has-left")
+    monkeypatch.setattr("swarm.pool.tasks.TaskBuilder._all_read_parts", lambda *_: True)
+    assert result(pool.submit(functions.take, bytearray(range(100)) * 12_000, 3)) == 3
+
+
 def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):
     for version in ("1.0", "2.0"):
         lab.index.add("tinymath", version, "import tinybase", requires=["tinybase"])

@@ -134,7 +134,7 @@ class Codec:
 
         with translate_errors():
             if data[:1] == _PIECES_MARKER:
-                data = _join_pieces(data, locate_listed)
+                data = join_pieces(data, lambda file: locate_listed(file).read_bytes())
             if data[:1] == MARKER:
                 decoder = Decoder(self.classes, locate=locate_listed, check_path=check_path)
                 *values, keywords = decoder.decode(data, ARGUMENTS_TAG)
@@ -229,12 +229,13 @@ class Codec:
         )
 
 
-def _join_pieces(data: bytes, locate: Callable[[InputFile], Path]) -> bytes:
+def join_pieces(data: bytes, read: Callable[[InputFile], bytes]) -> bytes:
+    """Reverse ``Encoded.extract_parts``."""
     pieces = msgspec.msgpack.decode(data[1:], type=list[bytes | InputFile])
     files = [piece for piece in pieces if isinstance(piece, InputFile)]
     if sum(file.size_bytes for file in files) > MAX_VALUE_BYTES or any(file.is_directory for file in files):
         raise MalformedInput("their parts are too large, or are not files")
-    return b"".join(piece if isinstance(piece, bytes) else locate(piece).read_bytes() for piece in pieces)
+    return b"".join(piece if isinstance(piece, bytes) else read(piece) for piece in pieces)
 
 
 def _split_arguments(values: list[Any], keywords: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:

@@ -81,7 +81,7 @@ class FakeClient:
     def account(self):
         return types.SimpleNamespace(owner="alice")
 
-    def kind_support(self, kind, labels=(), trusted=False):
+    def kind_support(self, kind, labels=(), version=None, trusted=False):
         if PARTS_LABEL in labels:
             return KindSupport(workers=self.workers_for_parts, outdated=0)
         return self.support
