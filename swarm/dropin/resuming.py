@@ -157,6 +157,11 @@ def _finish() -> None:
         runs.journal.discard()
     elif error is None and not is_interrupted:
         runs.journal.mark(is_finished=True)
+    if runs.is_resumed:
+        _summarize(runs)
+
+
+def _summarize(runs: Runs) -> None:
     if _program.reused:
         names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
         NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
@@ -165,11 +170,11 @@ def _finish() -> None:
             f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"
             "Give each call its own seed."
         )
-    if runs.is_resumed and _program.reused:
+    if _program.reused:
         NOTICES.add(
             f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."
         )
-    elif runs.is_resumed and not _program.is_explained:
+    elif not _program.is_explained:
         explain("the previous run finished no call with the same function and arguments")
 
 

@@ -254,7 +254,9 @@ def _discard(archive: IO[bytes]) -> None:
 
 
 def _list_reasons(heading: str, reasons: Mapping[str, str]) -> str:
-    return format_list(heading, [f"{show_path(Path(path))}: {reason}" for path, reason in reasons.items()], _MAX_LISTED)
+    return format_list(
+        heading, [f"{show_path(Path(path))}: {reason}" for path, reason in sorted(reasons.items())], _MAX_LISTED
+    )
 
 
 def _show_kept() -> str:

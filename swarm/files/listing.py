@@ -90,7 +90,7 @@ class Listing:
             return "it is not a regular file"
         if is_environment(path):
             return ENVIRONMENT
-        names = sorted(os.listdir(path))
+        names = os.listdir(path)
         if len(self.stamps) + len(names) >= MAX_MEMBERS:
             message = f"with {path}, more than {MAX_MEMBERS:,} files and directories would be shared"
             raise ConfigurationError(message, hint="name only the directories that calls need")

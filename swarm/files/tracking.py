@@ -111,7 +111,9 @@ class Tracker:
         self._needs_listing = False
         started_at = time.monotonic()
         listing = Listing(self.layout, self.layout.shared, self.stamps)
-        changed = {path for path, _ in listing.stamps.items() ^ self.stamps.items()}
+        changed = set()
+        if listing.stamps != self.stamps:
+            changed = {path for path, _ in listing.stamps.items() ^ self.stamps.items()}
         self.stamps = listing.stamps
         self.withheld = listing.withheld
         self._listing_s = time.monotonic() - started_at

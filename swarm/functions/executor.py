@@ -68,6 +68,7 @@ class FunctionExecutor:
             call = msgspec.convert(task.spec, Call)
         except msgspec.ValidationError as exc:
             raise TaskFailed(Reason.BAD_SPEC, f"the spec is not a call: {exc}") from exc
+        self._check_call(call, task)
         with self._children.admit_job(task).run(call.function) as activity:
             if task.reward_wei is not None:
                 activity.reward_wei = int(task.reward_wei)
@@ -86,7 +87,6 @@ class FunctionExecutor:
     async def _run_in_child(
         self, call: Call, task: TaskBody, tools: Tools, on_borrowed: Callable[[ChildProcess], None]
     ) -> UrlOutcome:
-        self._check_call(call, task)
         async with AsyncExitStack() as inputs:
             needs = await self._list_needs(call, task, tools, inputs)
             if call.stamps_input is not None:

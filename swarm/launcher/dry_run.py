@@ -68,7 +68,7 @@ def _describe_files(paths: Sequence[str]) -> Iterator[str]:
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
     sizes = {}
-    for path, stamp in listing.stamps.items():
+    for path, stamp in sorted(listing.stamps.items()):
         if reason := check_content(path, stamp):
             listing.withheld[path] = reason
         elif stamp is not DIRECTORY:
@@ -77,7 +77,9 @@ def _describe_files(paths: Sequence[str]) -> Iterator[str]:
     lines += [f"{show_path(Path(path))} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
     yield _list(f"{number_of(len(sizes), 'shared file', grouped=True)} ({format_bytes(sum(sizes.values()))}):", lines)
     if listing.withheld:
-        yield _list("Not shared:", [f"{show_path(Path(path))}: {reason}" for path, reason in listing.withheld.items()])
+        yield _list(
+            "Not shared:", [f"{show_path(Path(path))}: {reason}" for path, reason in sorted(listing.withheld.items())]
+        )
 
 
 def _list(heading: str, lines: Sequence[str]) -> str:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import glob
 import hashlib
 import os
 import platform
@@ -235,7 +234,10 @@ class SandboxedProcess(GuestProcess):
     def is_crowded(self) -> bool:
         if self._has_many_files:
             return True
-        threads = sum(1 for _ in glob.iglob(f"/proc/self/fd/{self._root}/proc/[0-9]*/task/*"))
+        threads = 0
+        proc = f"/proc/self/fd/{self._root}/proc"
+        with contextlib.suppress(OSError):  # the sandbox has ended
+            threads = sum(_count_threads(f"{proc}/{pid}") for pid in os.listdir(proc) if pid.isdecimal())
         return threads > MAX_PROCESSES / 2 or self.measure_scratch() > self._sandbox.scratch_bytes / 2
 
     @contextlib.contextmanager
@@ -271,6 +273,13 @@ class SandboxedProcess(GuestProcess):
         super()._clean_up(is_graceful)
         if self._exit_code is not None and self._exit_code - _SIGNAL_BASE in signal.valid_signals():
             self._exit_code = _SIGNAL_BASE - self._exit_code
+
+
+def _count_threads(process: str) -> int:
+    try:
+        return os.stat(f"{process}/task").st_nlink - 2  # a directory has two links of its own
+    except OSError:
+        return 0
 
 
 def create_directory(parent: Path, bundle: Path) -> Path:

@@ -223,7 +223,7 @@ def test_guard_rejects_transition_based_on_stale_row(world: World) -> None:
     writer.begin()
     row = {"attempts": 1, "result": CID, "result_bytes": 1, "accepted": 1.0, "finished_at": 1.0, "events": 3}
     seq, last_event = world.value("SELECT seq FROM tasks"), world.value("SELECT last_event FROM tasks")
-    row |= {"reason": None, "detail": None, "seq": seq, "last_event": last_event + 1}
+    row |= {"reason": None, "detail": None, "ran_s": None, "seq": seq, "last_event": last_event + 1}
     stale = row | {"was_last_event": last_event - 1}
 
     def complete_again() -> None:
