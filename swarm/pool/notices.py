@@ -106,10 +106,11 @@ class Notices:
             remedy = self._remedies.get(kind, remedy)
             if "{path}" in remedy:
                 path = shell.quote(_choose_shared_path(names[0]))
-                self.suggested_paths.add(path)
                 remedy = remedy.format(path=path)
                 if names[0].startswith((TEMPORARY, f"{tempfile.gettempdir()}/")):
                     remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory instead."
+                else:
+                    self.suggested_paths.add(path)
             self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
 
 

@@ -19,8 +19,6 @@ __all__: list[str] = []
 @click.command(
     cls=Command,
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
-    common_options="--local --files --resume --dry-run --env --trust-results --name --label --trusted-only "
-    "--acceptance --reward --budget",
     examples=[
         ("run a script", "swarm python analysis.py --scale 10"),
         ("let its calls use two directories", "swarm python --files data --files results convert.py"),
