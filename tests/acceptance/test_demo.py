@@ -130,8 +130,8 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     (profile,) = directory.glob("*/profile.json")
     heading, *workers = read_screen([*command("swarm"), "workers"], {"SWARM_PROFILE": str(profile)})
     workers = workers[: workers.index("")]  # the table of functions follows
-    assert heading.split()[-5:] == ["peers", "gossip", "connections", "cores", "busy"]
-    assert all(re.search(r" direct:\d+ +0 of \d+$", line) for line in workers)
+    assert heading.split()[-6:] == ["peers", "gossip", "connections", "cores", "busy", "memory"]
+    assert all(re.search(r" direct:\d+ +0 of \d+ +[\d.]+ [MG]B$", line) for line in workers)
     assert sorted(line.split()[0] for line in workers) == ["alice", "bob", "carol"]
 
     demo.send_signal(signal.SIGINT)

@@ -144,11 +144,13 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     cost = json.loads(programs.run("swarm", "show", job, "--json", **carol))["cost"]
     assert (cost["cost_wei"], cost["reserved_wei"], cost["left_wei"]) == (str(4 * 10**15), "0", str(10**15))
     dave = {"Authorization": f"Bearer {programs.run(*keys, 'add', 'requester', 'dave', '--data', data)}"}
-    paths = (f"/v1/jobs/{job}/cost", f"/v1/tasks/{tasks[0]}", "/v1/workers", "/v1/earnings")
+    paths = (f"/v1/jobs/{job}/cost", f"/v1/tasks/{tasks[0]}", "/v1/earnings")
     statuses = [
         httpx.get(root.url + path, headers=dave, trust_env=False, timeout=TEST_TIMEOUT_S).status_code for path in paths
     ]
-    assert statuses == [404, 404, 403, 403]
+    assert statuses == [404, 404, 403]
+    listed = httpx.get(f"{root.url}/v1/workers", headers=dave, trust_env=False, timeout=TEST_TIMEOUT_S)
+    assert {(item["payout"], item.get("earnings")) for item in listed.json()["data"]["items"]} == {("", None)}
 
     # The dashboard lists the transactions.
     page = read_page(root, "/money")
