@@ -198,7 +198,9 @@ class ApiServer:
         lambda self: InputStore(self.ledger, self.store, self.publisher.charter.seed), takes_self=True
     )
     live_output: LiveBuffers = attrs.Factory(lambda self: LiveBuffers(self.clock), takes_self=True)
-    space: SpaceGuard = attrs.Factory(lambda self: SpaceGuard(self.ledger, self.store), takes_self=True)
+    space: SpaceGuard = attrs.Factory(
+        lambda self: SpaceGuard(self.ledger, self.store, self.cleanup.refused_at), takes_self=True
+    )
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

@@ -31,7 +31,7 @@ async def upload_bundle(server: ApiServer, call: Call) -> Empty:
 async def reserve_space(server: ApiServer, call: Posted[ResultSize]) -> Empty | Refusal:
     """Reserve space for a task's result before uploading it.
 
-    After `store_full`, the task's job is paused. Release the task, and keep the result in case it is granted again.
+    After `store_full`, the task's job is paused. Keep the lease and the result, and ask again.
     """
     if (worker := call.identity.worker) is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")

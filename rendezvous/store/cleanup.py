@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 import structlog
+from cachetools import TTLCache
 
 from rendezvous.ledger.cluster.roles import LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime
@@ -25,8 +26,9 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store import RootStore
 from rendezvous.store.collect import collect_from
+from rendezvous.store.space import AWAITED_S
 from swarm.errors import SwarmError
-from swarm.model import JobId, Refusal
+from swarm.model import JobId, Refusal, TaskId
 from swarm.wire.jobs import MAX_SILENCE_S
 
 __all__: list[str] = []
@@ -41,6 +43,7 @@ RETENTION_INTERVAL_S: Final = 3600.0
 #: The allowed error of a block's timestamp, for a single root and for several roots with their own clocks.
 CLOCK_MARGIN_S: Final = 2.0
 CLUSTER_CLOCK_MARGIN_S: Final = 60.0
+MAX_REFUSALS: Final = 10_000
 
 
 class Cleanup:
@@ -54,6 +57,8 @@ class Cleanup:
         self._retention_due_at = -math.inf
         #: The reason that the last attempt to free disk space was postponed, if it was.
         self.postponed: str | None = None
+        #: The last time at which each waiting result was refused for lack of space.
+        self.refused_at: Final[TTLCache[TaskId, float]] = TTLCache(MAX_REFUSALS, AWAITED_S)
 
     async def delete(
         self, job: JobId, owner: str | None, *, who: str, why: str, before: float = math.inf
@@ -131,11 +136,15 @@ class Cleanup:
 
         A result's blocks get a fresh timestamp when they are uploaded or verified, which happens during its lease.
         Keeping every block that is newer than the oldest lease therefore protects the results that the scan misses.
+        A result that waits for room is uploaded after its last refusal, so that time replaces the start of its lease.
         """
         if self._ledger.now() - max(job.finished_at for job in jobs) < self._margin_s:
             await asyncio.sleep(self._margin_s)
         now = self._ledger.now()
-        cutoff = await self._ledger.read(lambda reader: reader.find_oldest_lease(now=now)) - self._margin_s
+        held = await self._ledger.read(partial(LedgerReader.list_holders, tasks=list(self.refused_at)))
+        waiting = {task: at for task, _ in held if (at := self.refused_at.get(task))}
+        oldest_at = await self._ledger.read(lambda reader: reader.find_oldest_lease(now=now, ignore=waiting))
+        cutoff = min([oldest_at, *waiting.values()]) - self._margin_s
         # A date in the future is from before the clock was corrected.
         collectable = tuple(job.n for job in jobs if not cutoff < job.finished_at <= now)
         if collectable:

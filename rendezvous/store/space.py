@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import MutableMapping
 from typing import Final
 
 import structlog
@@ -60,14 +61,16 @@ async def has_room(ledger: Ledger, capacity: Capacity | None, job: JobId | None,
 class SpaceGuard:
     """A service that pauses the jobs which would fill the store, and resumes them when it has room."""
 
-    def __init__(self, ledger: Ledger, store: RootStore) -> None:
+    def __init__(self, ledger: Ledger, store: RootStore, refused_at: MutableMapping[TaskId, float]) -> None:
         self._ledger: Final = ledger
         self._store: Final = store
+        self._refused_at: Final = refused_at
         self._reserving: Final = asyncio.Lock()
         self._reserved: Final[TTLCache[TaskId, int]] = TTLCache(MAX_RESERVATIONS, RESERVATION_S)
 
     async def reserve(self, task: TaskId, worker: Address, size_bytes: int) -> Refusal | None:
         """Reserve space for a result, or pause its job. A result without a lease is only checked."""
+        asked_at = self._ledger.now()
         async with self._reserving:
             tasks = [task, *self._reserved]
             holders = await self._ledger.read(lambda reader: reader.list_holders(tasks), brief=True)
@@ -84,6 +87,7 @@ class SpaceGuard:
             return Refusal(RefusalCode.RATE_LIMITED, "other uploads may need this space; ask again", 1.0)
         why = f"the root's store has no room for a result of {format_bytes(size_bytes)} from worker {worker}"
         if job is not None:
+            self._refused_at[task] = asked_at
             await self._ledger.call(PauseForSpace(job=job, why=why, awaited_bytes=size_bytes))
         return Refusal(RefusalCode.STORE_FULL, why)
 

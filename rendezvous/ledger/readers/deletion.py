@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
@@ -11,7 +12,7 @@ from rendezvous.ledger.crawler.run_reader import FinishedJob
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
 from rendezvous.ledger.readers.schedules import ScheduleReader
-from swarm.model import JobId, Refusal, RefusalCode
+from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import MAX_INT, JobView
 from swarm.wire.jobs import DeletedJobs
 
@@ -84,15 +85,17 @@ class DeletionReader(ScheduleReader):
         row = self._database.row(sql, job=job, now=now)
         return None if row is None else row.id
 
-    def find_oldest_lease(self, *, now: float) -> float:
+    def find_oldest_lease(self, *, now: float, ignore: Iterable[TaskId] = ()) -> float:
         """Return the start of the oldest lease that can still deliver a result, or ``now`` if there is none."""
         sql = """
-            SELECT min(granted_at) AS at FROM tasks WHERE status = 'active'
+            SELECT min(granted_at) AS at FROM tasks
+            WHERE status = 'active' AND NOT id IN (SELECT value FROM json_each(:tasks))
             UNION ALL SELECT min(granted_at) FROM tasks
             WHERE status = 'cancelled' AND reward_wei <> '0' AND lease_until > :now
                 AND job IN (SELECT job FROM job_counts WHERE status = 'cancelled' AND tasks > 0)
         """
-        return min([now, *(float(row.at) for row in self._database.rows(sql, now=now) if row.at is not None)])
+        rows = self._database.rows(sql, now=now, tasks=list(ignore))
+        return min([now, *(float(row.at) for row in rows if row.at is not None)])
 
     def list_idle_jobs(self, *, before: float, after: int, drop_ins_only: bool = False) -> dict[int, JobId]:
         """Return a page of the jobs numbered above ``after`` that were last changed or used before ``before``."""

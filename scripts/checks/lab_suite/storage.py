@@ -19,9 +19,9 @@ def measure_blocks(data: Path) -> int:
     return int(subprocess.run(["du", "-sb", data / "blocks"], capture_output=True, check=False).stdout.split()[0])
 
 
-def fill_store(lab: CodeLab, interface: str, calls: int, size_bytes: int) -> tuple[Program, float]:
+def fill_store(lab: CodeLab, interface: str, calls: int, size_bytes: int, **variables: str) -> tuple[Program, float]:
     """Start a job that must pause. Return its program, and the time that another requester's program then takes."""
-    program = lab.start_program(interface, "alice", "results.py", calls, size_bytes)
+    program = lab.start_program(interface, "alice", "results.py", calls, size_bytes, **variables)
     process = program.process
     until(
         lambda: "paused until there is room" in process.log.read_text(), "a pause", within_s=WITHIN_S, guard=[process]
@@ -33,10 +33,10 @@ def fill_store(lab: CodeLab, interface: str, calls: int, size_bytes: int) -> tup
     return program, time.monotonic() - started_at
 
 
-def delete_jobs(lab: CodeLab) -> None:
+def delete_jobs(lab: CodeLab, owner: str | None = None) -> None:
     """Delete the jobs that have finished."""
     for job in lab.root.api.call("GET", "/v1/jobs").ok()["items"]:
-        if job["done"]:
+        if job["done"] and owner in (None, job["owner"]):
             lab.root.api.call("DELETE", f"/v1/jobs/{job['id']}").ok()
 
 

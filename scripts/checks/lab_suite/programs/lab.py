@@ -12,7 +12,7 @@ def open_executor(**pool_options):
         return concurrent.futures.ProcessPoolExecutor()
     import swarm
 
-    return swarm.Pool(**pool_options)
+    return swarm.Pool(**pool_options, **json.loads(os.environ.get("LAB_POOL_OPTIONS", "{}")))
 
 
 def report(**fields):

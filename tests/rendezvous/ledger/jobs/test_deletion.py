@@ -151,6 +151,10 @@ def test_job_with_unsettled_escrow_is_kept(world: World) -> None:
 def test_late_result_is_paid_and_its_voucher_outlives_the_job(world: World) -> None:
     (task,) = world.submit(new_task(reward_wei=5), job=JOB, settle=Settle.CHANNEL)
     (lease,) = world.claim(ALICE)
+    assert world.reader.find_oldest_lease(now=world.now + 1) == world.now
+    assert world.reader.find_oldest_lease(now=world.now + 1, ignore=[lease.task]) == world.now + 1
+    assert world.reader.list_holders([lease.task]) == {(lease.task, ALICE.address): JOB}
+    assert world.reader.list_holders([]) == {}
     world.apply(Cancel(owner="owner", who="owner", job=JOB))
     assert "open payments" in delete(world, JOB).message
     assert world.reader.find_oldest_lease(now=world.now + 1) == world.now
