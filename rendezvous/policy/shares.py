@@ -17,6 +17,8 @@ __all__: list[str] = []
 STAY_FACTOR: Final = 10.0
 MIN_STAY_S: Final = 2.0
 MAX_STAY_S: Final = 600.0
+#: A long first call looks like a start, so a start may keep a requester without cores waiting for only this long.
+MAX_EXCLUSION_S: Final = 60.0
 #: A job that shares a worker may queue this much work there for each of its cores.
 PREFETCH_S: Final = 1.0
 
@@ -56,6 +58,19 @@ class Holding:
     def is_staying(self, now: float) -> bool:
         return now - self.since < min(MAX_STAY_S, max(MIN_STAY_S, self.waited_s, STAY_FACTOR * self.start_s))
 
+    def may_exclude(self, now: float) -> bool:
+        """Return whether its stay also holds against a requester that has no core."""
+        if now - self.since < self.waited_s:
+            return True
+        # A core that rotates needs a second call in each turn. Otherwise, a slow start would never be repaid.
+        next_call_s = 0.0 if self.waited_s else self.call_s
+        return now + next_call_s < self.since + self.first_s + MAX_EXCLUSION_S
+
+    @property
+    def owed_s(self) -> float:
+        """The ``waited_s`` of the job that takes over one of its cores."""
+        return min(self.first_s, self.call_s + MAX_EXCLUSION_S) + self.call_s
+
 
 class Contender(NamedTuple):
     """A requester or job that wants a worker's free core. Without stays, the smallest goes first.
@@ -68,6 +83,7 @@ class Contender(NamedTuple):
         size: the cores that this task needs.
         stays_since: the start of its stay on this worker, unless that is over.
         is_new: the job has never had a core.
+        may_exclude: its stay holds against a requester that has no core.
     """
 
     cores: int
@@ -77,13 +93,14 @@ class Contender(NamedTuple):
     size: int
     stays_since: float | None
     is_new: bool
+    may_exclude: bool
 
 
-def choose_contender(contenders: Sequence[Contender], *, are_requesters: bool) -> Contender:
+def choose_contender(contenders: Sequence[Contender], *, are_requesters: bool, now: float) -> Contender:
     """Return the party that gets a free core.
 
     A stay holds against a rival that would end up with more cores, but not against a new job. A requester cannot end
-    one stay after another by opening jobs: it must not have been served since the stay began.
+    one stay after another by opening jobs: it must not have been served since the stay began, or for a while.
     """
     first = min(contenders)
     newcomers = [one for one in contenders if one.is_new]
@@ -92,6 +109,11 @@ def choose_contender(contenders: Sequence[Contender], *, are_requesters: bool) -
         since = holder.stays_since
         if since is None or first.cores + first.size <= holder.cores:
             return False
-        return not any(one.cores <= holder.cores and (one.turn_s < since or not are_requesters) for one in newcomers)
+        rivals = [one for one in newcomers if one.cores <= holder.cores]
+        if not are_requesters:
+            return not rivals
+        if not first.cores and not holder.may_exclude:
+            return False
+        return not any(one.turn_s < max(since, now - MAX_EXCLUSION_S) for one in rivals)
 
     return min(filter(may_stay, contenders), key=lambda one: (one.cores, one.needs_start), default=first)

@@ -163,3 +163,28 @@ def test_operator_limits_the_cores_of_all_jobs_of_a_requester(lab):
     assert lab.count_most_cores("alice") == 3
     lab.root.apply(SetCoreLimit(owner="alice", max_cores=None))
     lab.check_shares({"alice": 1.0}, for_s=20.0)
+
+
+@pytest.mark.parametrize(("later_s", "job"), [(100.0, "bob/1"), (100.0, "bob/2"), (2.0, "bob/1")])
+def test_long_first_call_is_not_taken_for_a_start(database, later_s, job):
+    with open_lab(database, workers=1, processes=1) as lab:
+        lab.call("bob/1", [1.0])
+        lab.run(5.0 if job == "bob/1" else 0.5)
+        first, *_ = lab.call("alice/1", [100.0] + [later_s] * 20)
+        lab.run(10.0)
+        (task,) = lab.call(job, [1.0])
+        lab.run(250.0)
+        assert lab.spans[task].start - lab.spans[first].end < 1.0
+
+
+@pytest.mark.parametrize(("first_s", "load_s"), [(50.0, 0.0), (2.0, 90.0)])
+def test_stay_keeps_a_requester_from_all_cores_for_about_a_minute(database, first_s, load_s):
+    with open_lab(database, workers=1, processes=1) as lab:
+        waiting = lab.call("bob/1", [2.0] * 300)
+        lab.run(1.0)
+        tasks = lab.call("alice/1", [first_s] + [2.0] * 300, spec={"load_s": load_s})
+        lab.run(10.0)
+        served = len(lab.spans.keys() & waiting)
+        lab.run(first_s + load_s + 60.0)
+        assert len(lab.spans.keys() & waiting) > served
+        assert len(lab.spans.keys() & tasks) > 25

@@ -200,7 +200,7 @@ class JobQueues:
         if holding.cores > holding.stored_cores:
             previous = (other for other in self._holdings[worker].values() if other.cores < other.stored_cores)
             holding.since = self._tx.now
-            holding.waited_s = max((other.first_s + other.call_s for other in previous), default=0.0)
+            holding.waited_s = max((other.owed_s for other in previous), default=0.0)
 
     def undo_start(self, row: TaskRow, worker: int) -> None:
         self._count_task(self.get(row.job), worker, row.requirements, -1)

@@ -100,9 +100,11 @@ class WorkerShares:
         next_of_job = {head.job: head for head in sorted(heads, key=lambda head: head.rank, reverse=True)}
         for head in next_of_job.values():
             by_requester[head.requirements.owner][self._describe(head, freed_by, as_requester=False)] = head
-        winners = (jobs[choose_contender(list(jobs), are_requesters=False)] for jobs in by_requester.values())
+        winners = (
+            jobs[choose_contender(list(jobs), are_requesters=False, now=self._now)] for jobs in by_requester.values()
+        )
         requesters = {self._describe(head, freed_by, as_requester=True): head for head in winners}
-        return requesters[choose_contender(list(requesters), are_requesters=True)]
+        return requesters[choose_contender(list(requesters), are_requesters=True, now=self._now)]
 
     def _describe(self, head: Head, freed_by: JobState | None, *, as_requester: bool) -> Contender:
         job, is_call = head.job, head.requirements.rules.uses_process
@@ -118,4 +120,5 @@ class WorkerShares:
             size=head.requirements.cores,
             stays_since=holding.since if holding and is_call and holding.is_staying(self._now) else None,
             is_new=job.is_new,
+            may_exclude=holding is not None and holding.may_exclude(self._now),
         )
