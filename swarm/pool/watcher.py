@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import logging
+import sys
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from swarm.api.results import Result
 from swarm.content.call_reports import decode_report
 from swarm.eth.job_costs import PaidJob, find_warnings
-from swarm.formatting.terminal import escape_line, escape_text
+from swarm.formatting.ids import shorten_id
+from swarm.formatting.terminal import escape_line, escape_text, fit
 from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
@@ -35,6 +37,8 @@ _LASTING: Final = _MISSING | {
 }
 #: The number of checks for which a finished call's result may be on its way.
 MAX_DELIVERY_CHECKS: Final = 30
+#: The number of checks without a running call, after which a pool says who holds the cores.
+MAX_WAITING_CHECKS: Final = 10
 #: Leaves room for a prefix on a terminal of 80 columns.
 _NOTICE_WIDTH: Final = 70
 
@@ -53,6 +57,9 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
 class Watcher:
     """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins."""
 
+    #: The checks that have found progress, in all pools. A program's wait for its own calls is not reported.
+    _progress_checks: ClassVar[int] = 0
+
     def __init__(self, client: Client, job: JobId, labels: Sequence[str]) -> None:
         self._client = client
         self._job = job
@@ -63,6 +70,10 @@ class Watcher:
         self._differences: set[tuple[str, str]] = set()
         #: For each call that has finished but is still pending, the number of checks that have found it.
         self._undelivered: dict[TaskId, int] = {}
+        self._finished = 0
+        self._seen_progress = Watcher._progress_checks
+        self._waiting_checks = 0
+        self._has_named_holders = False
 
     def check(self, calls: Iterable[PendingCall]) -> bool:
         """Check the oldest call of each function, and return whether the stream of results has missed one.
@@ -82,6 +93,7 @@ class Watcher:
         job = self._client.job(self._job)  # read last, so that its stalls include any that a call has met
         stalls = job.stalls
         self._warn_of_faults(job.faults)
+        self._check_wait(job.counts, whys.values())
         warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in stalls}
         undelivered = {}
         is_reading = self._client._is_reading_results(self._job)  # a large result may take long
@@ -92,10 +104,25 @@ class Watcher:
             elif why["status"] == Status.PENDING and (warning := self._explain(call, why, stalls)):
                 warnings[call.route.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
-            _log.warning("%s", escape_text(warnings[subject]))
+            _log.warning("%s", _format_notice(warnings[subject]))
         self._warnings = warnings
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
+
+    def _check_wait(self, counts: Mapping[str, int], whys: Iterable[Mapping[str, Any]]) -> None:
+        """Say who holds the cores, if none of the program's calls has run for a while."""
+        finished = sum(counts.get(status, 0) for status in TERMINAL)
+        if counts.get(Status.ACTIVE) or finished != self._finished:
+            Watcher._progress_checks += 1
+        holders = next((why["holders"] for why in whys if why.get("holders")), ())
+        is_waiting = holders and self._seen_progress == Watcher._progress_checks
+        self._waiting_checks = self._waiting_checks + 1 if is_waiting else 0
+        self._finished = finished
+        self._seen_progress = Watcher._progress_checks
+        if self._waiting_checks == MAX_WAITING_CHECKS and not self._has_named_holders:
+            self._has_named_holders = True
+            lines = ["Calls are waiting for cores that other jobs hold:", *map(escape_line, holders)]
+            _log.warning("%s\nFor details, run: swarm why %s", "\n  ".join(lines), shorten_id(self._job))
 
     def check_result(self, result: Result, route: Route) -> None:
         """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
@@ -134,14 +161,21 @@ class Watcher:
                 causes.add(RefusalCode.STORE_FULL)
             if any(stall.code in causes or stall.code == why.get("outage") for stall in stalls):
                 return None
-            return f"Calls of {call.route.name}() are waiting: {why['message']}."
+            return f"Calls of {call.route.name}() are waiting: {why['message']}"
         unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None
         return call.route.describe_no_worker(call.definition, self._labels, unmet)
 
 
+def _format_notice(text: str) -> str:
+    try:
+        return fit(escape_text(text), sys.stderr)
+    except (AttributeError, ValueError):  # the program has replaced or closed the stream
+        return escape_text(text)
+
+
 def _format_fault(fault: Stall) -> str:
     if fault.code != CALL_RETRIED:
-        return escape_text(f"{fault.message}; {fault.hint}")
+        return _format_notice(f"{fault.message}; {fault.hint}")
     message = escape_line(fault.message[:1].upper() + fault.message[1:])
     wrapped = textwrap.fill(
         message, _NOTICE_WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False

@@ -138,7 +138,7 @@ def test_commands_accept_the_short_id_of_a_task(world, swarm, capsys):
     for verb in ("cancel", "retry"):
         assert swarm(verb, short) == swarm(verb, task)
     assert f"is a task in job {job}" in swarm("ls", short).err
-    assert f"{job} is a job, not a task" in swarm("why", job[-8:]).err
+    assert f"{job} has no unfinished tasks" in swarm("why", job[-8:]).err
     assert [swarm("why", name).code for name in ("00000000", "a/b?c", " ")] == [1, 1, 2]
 
     assert "--since: job 00000000 not found" in swarm("crawl", root.url, "--since", "00000000").err

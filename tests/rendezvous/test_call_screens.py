@@ -66,6 +66,8 @@ def test_requester_sees_calls_errors_and_output(stage):
     task = show(lab.carol, "show", lab.tasks[0])
     assert "call fit(0, k=2)" in task
     assert task[task.index("end of its output:") :][1:3] == ["loading", escaped]
+    why = show(lab.carol, "why", lab.job[-8:])
+    assert why == [f"the job's oldest unfinished task is {lab.tasks[1][-8:]}", "the task is running on attic"]
     assert show(lab.carol, "search", "SWEEP")[1:] == [f"job {lab.job[-8:]} lab sweep running"]
 
 
@@ -97,6 +99,7 @@ async def test_requester_sees_the_workers_and_who_holds_their_cores(tmp_path):
         lab = await start_lab(api)
         why = f"/v1/tasks/{lab.tasks[3]}/why"
         assert "; carol has held 2 cores for " in (await lab.carol.get(why)).data["message"]
+        assert (await lab.carol.get(why)).data["holders"][0].startswith("carol has held 2 cores for ")
         await api.server.ledger.call(SetCoreLimit(owner="carol", max_cores=2))
         assert "limit of 2 cores for carol" in (await lab.carol.get(why)).data["message"]
 
@@ -132,5 +135,9 @@ def test_screens_show_who_accepts_code_and_which_code_was_sent(tmp_path):
         assert not any(line.startswith("functions") for line in status)
         workers = show(api.operator, "workers")
         assert workers[-2:] == [f"choosy {escaped}, carol", "lent any allowed requester"]
+        for name, accepting in (("carol", {"choosy", "lent"}), ("dave", {"lent"})):
+            views = portal.call(portal.call(api.requester, name).get, "/v1/workers").data["items"]
+            labels = {view["name"]: view["labels"] for view in views if view.get("labels")}
+            assert labels == {worker: [f"code-from:{name}"] for worker in accepting}
         assert f"code {BUNDLE}" in show(api.operator, "show", job)
         assert {"function lab.fit", f"code {BUNDLE}"} <= set(show(api.operator, "show", task))

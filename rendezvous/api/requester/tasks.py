@@ -84,6 +84,8 @@ class WhyView(Response, frozen=True):
     output: str = ""
     #: The code of the root's outage, if that is the reason.
     outage: str | None = None
+    #: The clauses of ``message`` that say who holds the cores which the task could use.
+    holders: tuple[str, ...] = ()
 
 
 class TaskIds(Request, frozen=True):
@@ -187,6 +189,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     view, refusals, paused, active = result
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
     outages = () if view.status in TERMINAL else find_outages(server)
+    holders: list[str] = []
     if outages:
         message = f"{outages[0].message}; {outages[0].hint}"
     elif view.status == Status.ACTIVE:
@@ -201,7 +204,8 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
             all_busy=all(ref in busy for ref in eligible),
             running=sum(active.get(ref, 0) for ref in eligible),
         )
-        message += await _describe_competition(server, view, refusals)
+        holders, ahead = await _describe_competition(server, view, refusals)
+        message = "; ".join([message, *holders, *ahead])
     return WhyView(
         task=task_id,
         status=view.status,
@@ -209,6 +213,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         live_workers=len(live),
         output=server.live_output.tails.get((task_id, view.assignee), "") if view.status == Status.ACTIVE else "",
         outage=outages[0].code if outages else None,
+        holders=tuple(holders),
         workers=tuple(
             WorkerWhy(
                 worker=ref.address,
@@ -242,19 +247,19 @@ async def _describe_faults(server: ApiServer, view: TaskView) -> str:
 
 async def _describe_competition(
     server: ApiServer, view: TaskView, refusals: list[tuple[WorkerRef, Refusal | None]]
-) -> str:
-    """Return the clauses that say what is ahead of a task, if it only waits for its turn."""
+) -> tuple[list[str], list[str]]:
+    """Return the clauses that say who holds the cores and what is ahead of a task, if it only waits for its turn."""
     capable = {ref for ref, refusal in refusals if refusal is None or refusal.code in _BUSY}
     if view.urls or not capable:
-        return ""
+        return [], []
     workers = [worker.facts for worker in server.fleet.live()]
     competition, held = await server.ledger.read(
         lambda reader: (reader.competition(view.id, workers, now=server.wall()), reader.list_held_cores())
     )
     if competition is None:
-        return ""
+        return [], []
     holders = _list_holders([entry for entry in held if entry.worker in capable], server.ledger.now())
-    return "".join(f"; {clause}" for clause in (*holders, *_list_competition(competition)))
+    return holders, _list_competition(competition)
 
 
 def _list_holders(held: list[HeldCores], now: float) -> list[str]:

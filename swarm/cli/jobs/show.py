@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from swarm._compat.stored_text import split_traceback, states_delay
-from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, explain_not_found, print_notice
+from swarm.cli.base import Command, as_json, connect, expect_job, explain_not_found, print_notice
 from swarm.cli.jobs import calls
 from swarm.cli.output import age, broken_text, counts_text, format_size, format_time, print_json, print_json_lines
 from swarm.cli.payments.costs import find_cost
@@ -30,7 +30,7 @@ from swarm.eth.descriptions import describe_budget, describe_cost, describe_step
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
 from swarm.jobs.report import JobReport
-from swarm.model import Status
+from swarm.model import TERMINAL, RefusalCode, Status
 from swarm.wire import EventView, JobView, TaskView
 from swarm.wire.summaries import CallSummary
 
@@ -279,12 +279,13 @@ def _load_render_warnings(client: Client, result: str) -> list[str]:
         ("find out why a crawl missed a page", "swarm why https://example.com/page"),
     ],
 )
-@click.argument("task", metavar="TASK|URL")
+@click.argument("task", metavar="TASK|JOB|URL")
 @as_json
 def why(task: str, as_json: bool) -> None:
     """Explain why TASK is not running, or what happened to URL in a crawl.
 
-    For a task, shows rate limits, pauses, and each online worker's unmet requirements.
+    For a task, shows rate limits, pauses, and each online worker's unmet requirements. For a JOB, explains its oldest
+    unfinished task.
     """
     if task.startswith("/"):
         raise ConfigurationError(f"{task} is a path", hint="pass a full URL or a task ID")
@@ -302,15 +303,29 @@ def why(task: str, as_json: bool) -> None:
             return
         task = view.task
     with connect(timeout_s=WHY_TIMEOUT_S) as client:
-        task = find_task(client, task)
-        with expect_task(client, task):
-            response = client.why(task)
+        response = _explain_task_or_job(client, find_task(client, task))
     if as_json:
         print_json(response)
         return
     click.echo(fit(str(response.get("message")), sys.stdout))
     if workers := response.get("workers"):
         print_table(("worker", "eligible", "reason"), (_why_row(worker) for worker in workers), empty="")
+
+
+def _explain_task_or_job(client: Client, id_: str) -> dict[str, Any]:
+    try:
+        return client.why(id_)
+    except ApiError as exc:
+        if exc.code != RefusalCode.NOT_FOUND:
+            raise
+    with explain_not_found(lambda _: SwarmError(f"the task or job {id_} was not found", hint="list jobs: swarm ls")):
+        client.job(id_)
+    firsts = (next(client.tasks(job=id_, status=status), None) for status in Status if status not in TERMINAL)
+    oldest = min(filter(None, firsts), key=lambda task: (task.created_at, task.id), default=None)
+    if oldest is None:
+        raise SwarmError(f"the job {id_} has no unfinished tasks", hint=f"for its outcome, run: swarm show {id_}")
+    print_notice(f"the job's oldest unfinished task is {shorten_id(oldest.id)}")
+    return client.why(oldest.id)
 
 
 def _why_row(worker: Mapping[str, Any]) -> tuple[object, ...]:

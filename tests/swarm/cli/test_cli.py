@@ -588,11 +588,10 @@ def test_unknown_or_wrong_kind_of_id_is_explained(swarm: Swarm, api: FakeApi) ->
     job = swarm("submit", "http://site/1").out.strip()
     task = next(iter(api.tasks))
 
-    for command in ("why", "receipt"):
-        result = swarm(command, job)
-        assert (result.code, result.out) == (1, "")
-        assert f"{job} is a job" in result.err
-        assert f"swarm ls {job}" in result.err
+    result = swarm("receipt", job)
+    assert (result.code, result.out) == (1, "")
+    assert f"{job} is a job" in result.err
+    assert f"swarm ls {job}" in result.err
     for command in ("ls", "watch", "results"):
         result = swarm(command, task)
         assert (result.code, result.out) == (1, "")

@@ -61,6 +61,7 @@ class FakeClient:
         self.requests_per_batch = []
         self.explanation = {"status": "active"}
         self.stalls = ()
+        self.counts = {}
         self.support = KindSupport(workers=1, outdated=0)
         self.tasks = []
         self.uploads = []
@@ -76,7 +77,7 @@ class FakeClient:
         pass
 
     def job(self, job):
-        return JobView(id=job, owner="o", created_at=0, total=0, counts={}, done=False, stalls=self.stalls)
+        return JobView(id=job, owner="o", created_at=0, total=0, counts=self.counts, done=False, stalls=self.stalls)
 
     def account(self):
         return types.SimpleNamespace(owner="alice")
@@ -418,6 +419,20 @@ def test_reason_that_is_also_a_stall_is_reported_once(client, caplog, reason, st
     watcher.Watcher(client, "job", []).check([pending_call()])
     assert len(caplog.messages) == count
     assert caplog.text.count(reason) == 1
+
+
+@pytest.mark.parametrize("progress", [None, "running", "finishing", "in another pool"])
+def test_holders_are_named_once_unless_the_program_makes_progress(client, caplog, progress):
+    workers = [{"refusal": {"code": "concurrency_limit"}}]
+    client.explanation = {"status": "pending", "workers": workers, "holders": ["bob has held 8 cores for 3 min"]}
+    checker = watcher.Watcher(client, "job", [])
+    for number in range(3 * watcher.MAX_WAITING_CHECKS):
+        client.counts = {"running": {"active": 1}, "finishing": {"completed": number}}.get(progress, {})
+        checker.check([pending_call()])
+        if progress == "in another pool":
+            client.counts = {"active": 1}
+            watcher.Watcher(client, "other", []).check([pending_call()])
+    assert caplog.text.count("bob has held 8 cores for 3 min") == (progress is None)
 
 
 def test_retry_is_reported_in_short_lines():
