@@ -75,7 +75,7 @@ def _render_owner_steps() -> str:
 of the memory. To lend less:
 {_render_command("limits", f"swarm-worker 'LINK' {options}")}
 <p>With <code>--crawl off</code>, it fetches no web pages. <code>swarm-worker status</code> shows what is running, and
-for whom.</p></li>
+for whom. If the swarm pays, <code>--min-wage 0.001eth</code> sets the lowest reward per core-hour.</p></li>
 <li><b>The service.</b> To keep it running in the background, stop it with Ctrl-C, and pass the same options to:
 {_render_command("service", "swarm-worker install-service 'LINK' --accept-code")}</li>
 <li><b>Pausing.</b> This frees the machine at once, until you run <code>swarm-worker resume</code>. Without

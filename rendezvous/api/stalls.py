@@ -123,4 +123,6 @@ def _find_worker_problems(server: ApiServer) -> dict[str, Stall]:
 
 
 def _describe(worker: Worker, stall: Stall) -> str:
-    return to_line(f"worker {worker.name} is {'idle' if stall.is_planned else 'stalled'}: {stall.message}")
+    return to_line(
+        f"worker {worker.name} {'takes no new tasks' if stall.is_planned else 'is stalled'}: {stall.message}"
+    )

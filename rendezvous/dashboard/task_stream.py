@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 
 from rendezvous.api.operator.workers import id_of
-from rendezvous.ledger.readers.calls import CallAttempt
+from rendezvous.ledger.readers.calls import CallAttempt, Outcome
 from swarm.wire.summaries import WorkerCalls
 
 __all__: list[str] = []
@@ -98,4 +98,5 @@ def _build_row(
         width = max(_MIN_WIDTH, 100 * attempt.run_s / span_s)
         left = min(100 - width, 100 * (start - started_at) / span_s)
         bars.append(Bar(attempt=attempt, lane=lane, left=round(left, 2), width=round(width, 2)))
+    bars.sort(key=lambda bar: bar.attempt.outcome is not Outcome.STOPPED)  # it must not cover a call that ran
     return Row(worker=worker, lanes=len(free_at), bars=bars)

@@ -152,9 +152,12 @@ class Children:
         self.jobs[task.job].has_code |= task.code_sender is not None
         return self.jobs[task.job]
 
-    async def end_job(self, job: JobId, reason: str) -> None:
+    async def end_job(self, job: JobId, reason: str, *, keep_totals: bool = False) -> None:
         """End a job's calls, builds and processes. Its calls lose no attempt, and its files can then be evicted."""
         if (presence := self.jobs.pop(job, None)) is not None:
+            if keep_totals:
+                presence.active_at = trio.current_time()
+                self.jobs[job] = presence
             for activity in presence.activities:
                 self.watch.kill(activity.process, reason)
                 activity.interrupt(reason)

@@ -68,7 +68,8 @@ class Activity:
 
     def release(self) -> None:
         """Record that a call has returned its child and its resources."""
-        self.presence.past_core_s += self.core_s
+        if not self.interruption:  # a pause by the owner must not lower the job's wage
+            self.presence.past_core_s += self.core_s
         self.process = None
         self.reserved_at = None
         self.is_released = True

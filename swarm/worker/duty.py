@@ -60,7 +60,7 @@ class Duty:
         if self.children is not None:
             for presence in list(self.children.jobs.values()):
                 if is_immediate or all(activity.is_build for activity in presence.activities):
-                    await self.children.end_job(presence.job, limit.message)
+                    await self.children.end_job(presence.job, limit.message, keep_totals=True)
             await self.children.end_idle(self.children.list_idle())
         if is_immediate:
             self.dispatch.release_running()

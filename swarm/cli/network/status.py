@@ -105,7 +105,8 @@ def _describe_senders(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]
 
 
 def _format_action(action: Mapping[str, Any]) -> str:
-    return f"{format_time(float(action['at']))} {action['who']}: {action['act']} {action['subject']} ({action['why']})"
+    reason = f" ({action['why']})" if action["why"] else ""
+    return f"{format_time(float(action['at']))} {action['who']}: {action['act']} {action['subject']}{reason}"
 
 
 def _format_alert(alert: Mapping[str, Any]) -> str:

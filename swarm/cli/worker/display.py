@@ -44,7 +44,7 @@ SENTENCES: Final[Sentences] = {
     "channel_exit": "The payer is withdrawing its deposit. To keep your earnings, run: swarm-worker redeem",
     "channel_unwatched": "The payer's deposit cannot be checked at {node}: {reason}",
     "closed_network": "The swarm's peer-to-peer network is private, so only HTTPS is used.",
-    "code_accepted": "Running {function}() for {requester}.",
+    "code_accepted": "Accepted the code of {function}() from {requester}.",
     "door_not_named": "The saved key is not valid for {url}, so the worker is enrolling there.",
     "door_unreachable": "The root at {url} is unreachable: {reason}",
     "door_untrusted": "The root at {url} is not trusted: {reason}",
@@ -83,10 +83,14 @@ def _format_figures(status: WorkerStatus) -> list[str]:
     """Return the parts of the status line."""
     noun = "page" if status.has_urls else "task"
     parts = [number_of(status.pages, noun, grouped=True)]
+    if running := sum(process.state == "running" for job in status.jobs for process in job.processes):
+        parts = [f"{number_of(running, 'call')} running", f"{parts[0]} done"]
     if status.tasks_failed:
         parts.append(f"{status.tasks_failed:,} failed")
-    if status.state != "stopped":
-        parts.append(f"{status.pages_per_s:.1f}/s" if status.state == "working" else status.state)
+    if status.state not in ("working", "stopped"):
+        parts.append(status.state)
+    elif status.state == "working" and (status.pages_per_s or not running):
+        parts.append(f"{status.pages_per_s:.1f}/s")
     if status.peers is not None:
         parts.append(number_of(status.peers, "peer"))
     traffic = format_bytes(status.bytes_downloaded)

@@ -41,7 +41,7 @@ async def test_stall_reaches_the_job_why_and_alerts_until_it_ends(tmp_path: Path
 
         assert "stalls" not in (await bob.get(f"/v1/jobs/{job}")).data
         assert not api.server.alerts.active
-        assert "attic is idle: it works only" in (await bob.get(f"/v1/tasks/{waiting}/why")).data["message"]
+        assert "attic takes no new tasks: it works only" in (await bob.get(f"/v1/tasks/{waiting}/why")).data["message"]
 
 
 async def test_outage_of_the_root_reaches_the_job_and_why(tmp_path: Path) -> None:

@@ -124,7 +124,7 @@ async def test_idle_children_stay_while_memory_allows(tmp_path, module):
 
 async def test_ending_a_job_releases_its_calls_and_ends_its_idle_children(tmp_path, module):
     async def run_long_call():
-        with pytest.raises(TaskDeferred, match="unwanted"):
+        with pytest.raises(TaskDeferred, match="paused"):
             await call("guest.hold", 0, str(tmp_path / "gate"))
 
     async with open_caller(tmp_path, module, size=2) as call, trio.open_nursery() as nursery:
@@ -133,8 +133,11 @@ async def test_ending_a_job_releases_its_calls_and_ends_its_idle_children(tmp_pa
         await wait_until((tmp_path / "gate.started").exists)
         (presence,) = call.children.jobs.values()
         assert presence.core_s > presence.past_core_s > 0
-        await call.children.end_job(presence.job, "unwanted")
+        finished_s = presence.past_core_s
+        await call.children.end_job(presence.job, "paused", keep_totals=True)
         assert has_exited(idle)
+    assert call.children.jobs == {presence.job: presence}
+    assert presence.core_s == finished_s
 
 
 async def test_idle_child_is_killed_instead_of_a_larger_busy_one(tmp_path, module):

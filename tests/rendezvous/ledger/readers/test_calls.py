@@ -171,6 +171,19 @@ def test_prefetched_calls_count_only_for_the_time_that_they_ran(world):
     assert len(world.reader.list_core_time(days=30, now=world.now + 31 * 86_400)) == 1
 
 
+def test_released_prefetch_is_drawn_below_the_running_call(world):
+    job = submit(world, 2)
+    world.claim(ALICE, facts=FACTS)
+    world.now += 1
+    world.release(ALICE, *world.claim(ALICE, facts=FACTS))
+    world.now += 9
+
+    summary, attempts = summarize(world, job)
+
+    (row,) = build_task_stream(attempts.recent, summary.workers, {id_of(ALICE): 1}).rows
+    assert [bar.attempt.outcome for bar in row.bars] == ["stopped", "running"]
+
+
 def test_wage_counts_the_time_of_failed_calls(world):
     job = submit(world, 2, reward_wei=5)
     (lease,) = world.claim(ALICE, facts=FACTS)

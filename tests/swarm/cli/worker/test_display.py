@@ -11,7 +11,7 @@ from swarm.cli.worker.display import NEWS_INTERVAL_S, WorkerDisplay, describe_wo
 from swarm.cli.worker.program import main
 from swarm.process.screen import Screen
 from swarm.protocol.identity import open_identity
-from swarm.worker.status import STATUS_FILE, StatusReporter, WorkerStatus
+from swarm.worker.status import STATUS_FILE, JobStatus, ProcessStatus, StatusReporter, WorkerStatus
 
 IDLE = WorkerStatus(state="idle", summary=("Joined.",))
 PAID = replace(
@@ -39,6 +39,14 @@ def narrate(*statuses):
 def test_a_narrow_status_line_keeps_pages_and_earnings():
     assert format_status_line(PAID) == "1,204 pages · 6.1/s · 3 peers · 48 MB · 0.0231 eth paid, 0.0009 pending"
     assert format_status_line(PAID, width=60) == "1,204 pages · 6.1/s · 0.0231 eth paid, 0.0009 pending"
+
+
+def test_status_line_counts_running_calls():
+    processes = tuple(ProcessStatus(state=state) for state in ("running", "waiting", "idle"))
+    job = JobStatus(job="job", requester="alice", processes=processes, disk_bytes=0, downloaded_bytes=0)
+    status = WorkerStatus(state="working", has_urls=False, jobs=(job,), bytes_downloaded=2000)
+    assert format_status_line(status) == "1 call running · 0 tasks done · 2 kB"
+    assert format_status_line(replace(status, state="paused")) == "1 call running · 0 tasks done · paused · 2 kB"
 
 
 def test_each_change_is_told_once(monkeypatch):
