@@ -32,7 +32,6 @@ from rendezvous.ledger import (
     trust,
 )
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
-from rendezvous.ledger.crawler import field_stats, logins, repairs, reviews
 from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
 from rendezvous.ledger.models import admin_ops, ops
@@ -96,7 +95,8 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
 #: They run after all links have been queued, and after payment operations, which are not listed here.
-HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
+#: The types that the crawler defines are listed by name, so that they are not imported.
+HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     rollback.CheckMark: lambda tx, op: rollback.check_mark(tx, op.mark),
     rollback.CheckNonce: rollback.check_nonce,
     rollback.CheckVoucher: rollback.check_voucher,
@@ -115,9 +115,9 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.SaveWorkerStatus: accounts.save_worker_statuses,
     ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
-    logins.RequestSession: logins.request_session,
-    logins.PaceLogin: logins.pace_login,
-    logins.FinishLogin: logins.finish_login,
+    "RequestSession": lazy_function("rendezvous.ledger.crawler.logins:request_session"),
+    "PaceLogin": lazy_function("rendezvous.ledger.crawler.logins:pace_login"),
+    "FinishLogin": lazy_function("rendezvous.ledger.crawler.logins:finish_login"),
     SaveRobots: save_robots,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,
@@ -167,11 +167,11 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.ArchiveTasks: archive.archive_tasks,
     ops.ClearLanes: archive.delete_empty_queues,
     progress.SampleJobs: progress.sample,
-    field_stats.KeepFields: field_stats.save_fields,
-    reviews.SaveReview: reviews.save_review,
-    repairs.SaveRepairedResults: repairs.save_repaired_results,
-    repairs.FinishRepair: repairs.finish_repair,
-    field_stats.EndWarnings: field_stats.end_warnings,
+    "KeepFields": lazy_function("rendezvous.ledger.crawler.field_stats:save_fields"),
+    "SaveReview": lazy_function("rendezvous.ledger.crawler.reviews:save_review"),
+    "SaveRepairedResults": lazy_function("rendezvous.ledger.crawler.repairs:save_repaired_results"),
+    "FinishRepair": lazy_function("rendezvous.ledger.crawler.repairs:finish_repair"),
+    "EndWarnings": lazy_function("rendezvous.ledger.crawler.field_stats:end_warnings"),
 }
 _BATCHED: Final = (ops.Submit, schedules.StartRun, ops.ProcessPoll, ops.SaveWorkerStatus)
 _ORDER: Final = {kind: index for index, kind in enumerate(HANDLERS)}
@@ -371,7 +371,7 @@ def list_follows(group: Sequence[Op]) -> list[ops.Follow]:
 def _dispatch(tx: Transaction, group: Sequence[Op], originals: Iterator[TaskId | None]) -> list[Any]:
     """Run the operations by type, and return their results in order. ``originals`` has those of ``list_follows``."""
     results: list[Any] = [None] * len(group)
-    by_kind: dict[type, dict[int, Op]] = {}
+    by_kind: dict[Any, dict[int, Op]] = {}
     for index, op in enumerate(group):
         if isinstance(op, ops.Follow):
             results[index] = next(originals)
@@ -379,7 +379,8 @@ def _dispatch(tx: Transaction, group: Sequence[Op], originals: Iterator[TaskId |
             done = (replace(item, follow=None, same_as=next(originals)) if item.follow else item for item in op.done)
             by_kind.setdefault(type(op), {})[index] = replace(op, done=tuple(done))
         else:
-            by_kind.setdefault(type(op), {})[index] = op
+            name = type(op).__name__
+            by_kind.setdefault(name if name in HANDLERS else type(op), {})[index] = op
     tx.write()
     for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
         handler, batch = HANDLERS.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]

@@ -1,7 +1,6 @@
 """A function job on the local swarm does not use the crawler. ``crawler_probe`` observes each of its processes."""
 
 import json
-import re
 import sys
 from pathlib import Path
 
@@ -11,10 +10,6 @@ from tests.acceptance.harness import Scene
 from tests.patience import TEST_TIMEOUT_S
 
 PROBE = Path(__file__).with_name("crawler_probe")
-#: The pool reads its job's status once a second, and the status of any job is looked up in the crawler's tables too.
-STATUS_QUERIES = re.compile(r"Reader\._(crawls|warnings|repairs)_of")
-#: The ledger's readers and operations include those of these tables.
-TABLE_MODULES = ("__init__", "crawl_reader", "field_stats", "logins", "repairs", "reviews", "run_reader")
 SCRIPT = """
 import json, os, pathlib, sys
 import swarm
@@ -31,12 +26,10 @@ if __name__ == "__main__":
     directory = pathlib.Path(os.environ["PROBE_DIRECTORY"])
     (directory / "input").write_text("four")
     with swarm.Pool(name="words", labels=["fast"]) as pool:
-        file = pool.put(directory / "input")  # this starts the swarm
-        (directory / "calling").touch()
+        file = pool.put(directory / "input")
         values = list(pool.map(count_words, ["a b", "c " * 20_000]))
         values.append(pool.submit(measure, file).result())
         values.append(pool.submit(count_words, None).exception().type_name)
-        (directory / "calling").unlink()
     (directory / "outcome").write_text(json.dumps({"values": values, "modules": list(sys.modules)}))
 """
 
@@ -65,15 +58,6 @@ def test_caller_loads_no_crawler_module(directory):
     assert [name for name in modules if name.startswith("swarm.crawl")] == []
 
 
-def test_worker_loads_no_crawler_module(directory):
-    assert read_log(directory, "swarm-worker", "setup") == []
-
-
-def test_root_loads_no_crawler_module_except_for_its_tables(directory):
-    loaded = {name.partition(":")[0] for name in read_log(directory, "swarm-root", "setup")}
-    assert loaded == {f"rendezvous/ledger/crawler/{name}.py" for name in TABLE_MODULES}
-
-
 def test_worker_starts_no_parser(directory):
     commands = read_log(directory, "swarm-worker", "spawn")
     assert "swarm.functions.child" in (directory / "log").read_text(), "the probe records no process"
@@ -81,5 +65,6 @@ def test_worker_starts_no_parser(directory):
 
 
 @pytest.mark.parametrize("program", ["swarm-worker", "swarm-root"])
-def test_calls_run_no_crawler_function(directory, program):
-    assert [name for name in read_log(directory, program, "call") if not STATUS_QUERIES.search(name)] == []
+def test_swarm_loads_no_crawler_module(directory, program):
+    assert "swarm.model" in read_log(directory, program, "module"), "the probe records no module"
+    assert [name for name in read_log(directory, program, "module") if "crawler" in name] == []

@@ -26,7 +26,6 @@ import structlog
 from rendezvous.api.families.call import CallSampler
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet.registry import Fleet
-from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
@@ -258,6 +257,8 @@ class SpotChecks:
         if tuple(outcomes) != manifest.outcomes:
             amended = _add_file(encode_manifest(msgspec.structs.replace(manifest, outcomes=tuple(outcomes))), blocks)
             await self._store.put_many(list(blocks.items()))
+            from rendezvous.ledger.crawler.repairs import SaveRepairedResults
+
             await self._ledger.call(SaveRepairedResults(job=task.job, results={item.cid: amended.cid}))
         return Difference() if is_conclusive else None
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import job_not_found
-from rendezvous.ledger.crawler.field_stats import EndWarnings
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope, pauses_of
@@ -45,6 +44,7 @@ async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> Fiel
     If the warnings paused the job, it resumes once all of them are resolved.
     """
     from rendezvous.crawler.quality.field_guard import GUARD
+    from rendezvous.ledger.crawler.field_stats import EndWarnings
 
     job, owner, body = call.path("id"), call.identity.owner_filter, call.body
     resolved = await server.ledger.call(EndWarnings(owner=owner, job=job, fields=body.fields, how=body.how))

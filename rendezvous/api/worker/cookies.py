@@ -6,7 +6,6 @@ from typing import Final
 
 from rendezvous.api.http.request import Posted
 from rendezvous.api.resources import ApiServer
-from rendezvous.ledger.crawler.logins import RequestSession
 from rendezvous.ledger.tasks.cookies import SaveCookies
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
@@ -29,6 +28,8 @@ async def save_cookies(server: ApiServer, call: Posted[CookieUpdate]) -> Cookies
 
 async def login_session(server: ApiServer, call: Posted[SessionRequest]) -> LoginSession | Refusal:
     """Get the cookies of a job's login. While the root logs in, the response is 429."""
+    from rendezvous.ledger.crawler.logins import RequestSession
+
     worker, body = call.identity.worker, call.body
     if worker is None:
         return _NOT_A_WORKER

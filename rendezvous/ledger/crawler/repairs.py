@@ -6,18 +6,18 @@ queries that lead to rows return that one instead.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.repaired_results import RepairedResultReader
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.model import Cid, JobId
-from swarm.wire import FieldWarning, ResultView, SelectorRepair, encode
+from swarm.wire import FieldWarning, SelectorRepair, encode
 
 __all__: list[str] = []
 
@@ -73,7 +73,7 @@ def finish_repair(tx: Transaction, op: FinishRepair) -> None:
         tx.db.run(UPDATE_WARNING, job=job.n, field=warning.field, warning=encode(warning).decode(), ended=ended)
 
 
-class RepairReader(Reader):
+class RepairReader(RepairedResultReader):
     """Queries for repaired selectors and results."""
 
     def list_repairs(self, job: JobId) -> tuple[SelectorRepair, ...]:
@@ -86,20 +86,6 @@ class RepairReader(Reader):
         sql = "SELECT id FROM job_repairs JOIN jobs ON n = job WHERE run = :run ORDER BY job DESC LIMIT 1"
         row = self._database.row(sql, run=run)
         return None if row is None else row.id
-
-    def find_repaired_results(self, results: Iterable[Cid | None]) -> dict[Cid, Cid]:
-        """Return the amended manifests of those results that have one."""
-        sql = "SELECT original, result FROM repaired_results WHERE original IN (SELECT value FROM json_each(:cids))"
-        cids = [cid for cid in results if cid is not None]
-        return dict(self._database.rows(sql, cids=cids)) if cids else {}
-
-    def use_repaired_results(self, views: Sequence[ResultView]) -> tuple[ResultView, ...]:
-        """Replace each result that has been repaired."""
-        repaired = self.find_repaired_results(view.result for view in views)
-        return tuple(
-            msgspec.structs.replace(view, result=repaired[view.result]) if view.result in repaired else view
-            for view in views
-        )
 
     def _repairs_of(self, jobs: Iterable[int]) -> dict[int, tuple[tuple[SelectorRepair, ...], int | None]]:
         """Return the repairs and the number of checked tasks of the jobs that use ``--on-drop repair``."""

@@ -8,7 +8,6 @@ from typing import Final
 import attrs
 
 from rendezvous.errors import job_not_found
-from rendezvous.ledger.crawler.run_reader import FinishedJob
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
 from rendezvous.ledger.readers.schedules import ScheduleReader
@@ -55,7 +54,6 @@ class DeletionReader(ScheduleReader):
             SELECT schedules.n, schedules.name, jobs.id AS last_run, jobs.name AS run_name
             FROM schedules LEFT JOIN jobs ON jobs.n = schedules.job WHERE schedules.owner = :owner
         """
-        finished = self.find_finished_job(job.id)
         for schedule in self._database.rows(sql, owner=job.owner):
             if job.crawl is None:
                 is_named_baseline, is_same_series = False, job.name is not None and job.name == schedule.run_name
@@ -64,14 +62,15 @@ class DeletionReader(ScheduleReader):
                 rules = submission.crawl if submission else None
                 is_named_baseline = rules is not None and rules.since == job.id
                 is_same_series = rules is not None and set(rules.start) == set(job.crawl.rules.start)
-            is_last_good_run = is_same_series and finished is not None and self._is_last_good_run(finished)
+            is_last_good_run = is_same_series and self._is_last_good_run(job.id)
             if schedule.last_run == job.id or is_named_baseline or is_last_good_run:
                 return str(schedule.name)
         return None
 
-    def _is_last_good_run(self, job: FinishedJob) -> bool:
-        baseline = self.find_baseline(attrs.evolve(job, n=MAX_INT))
-        return baseline is not None and baseline.id == job.id
+    def _is_last_good_run(self, job: JobId) -> bool:
+        finished = self.find_finished_job(job)
+        baseline = finished and self.find_baseline(attrs.evolve(finished, n=MAX_INT))
+        return baseline is not None and baseline.id == job
 
     def _find_open_payment(self, job: JobId, *, now: float) -> str | None:
         """Return a task whose escrow is unsettled, or that was cancelled while its worker can still earn the reward."""

@@ -9,9 +9,9 @@ from typing import Any, Final
 import attrs
 import orjson
 
-from rendezvous.ledger.crawler.run_reader import RunReader
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from rendezvous.ledger.readers.lazy import LazyRunReader
 from swarm.content.task_names import name_result
 from swarm.formatting.forecast import Sample
 from swarm.formatting.ids import PART_OF_ID
@@ -65,7 +65,7 @@ def _name_task(task: TaskId, body: Mapping[str, Any]) -> str:
     return name_result(task, body["urls"], body.get("meta", {}))
 
 
-class JobReader(RunReader):
+class JobReader(LazyRunReader):
     """The job queries of the ledger reader."""
 
     def job(self, job: JobId, owner: str | None = None) -> JobView | None:
@@ -176,8 +176,7 @@ class JobReader(RunReader):
             counts[row.job][row.status] = row.tasks
             if row.status == Status.COMPLETED:
                 sizes[row.job] = row.result_bytes
-        crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
-        repairs = self._repairs_of(counts)
+        crawls, warnings, repairs = self._read_crawler_state(job_numbers)
         opted_out = self._count_opted_out([number for number in counts if Status.FAILED in counts[number]])
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
@@ -218,6 +217,18 @@ class JobReader(RunReader):
             for number, tasks in counts.items()
             if number in jobs
         }
+
+    def _read_crawler_state(self, jobs: list[int]) -> tuple[Mapping[int, Any], ...]:
+        """Return the crawls, warnings and repairs by job number. Load the crawler only if there are any."""
+        sql = """
+            SELECT n FROM jobs WHERE n IN (SELECT value FROM json_each(:jobs)) AND (
+                EXISTS (SELECT 1 FROM crawls WHERE job = jobs.n)
+                OR EXISTS (SELECT 1 FROM field_warnings WHERE job = jobs.n)
+                OR EXISTS (SELECT 1 FROM job_repairs WHERE job = jobs.n))
+        """
+        if not self._database.rows(sql, jobs=jobs):
+            return {}, {}, {}
+        return self._crawls_of(jobs), self._warnings_of(jobs), self._repairs_of(jobs)
 
     def _count_opted_out(self, jobs: list[int]) -> dict[int, int]:
         sql = """

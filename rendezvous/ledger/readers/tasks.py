@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
+from rendezvous.ledger.readers.lazy import LazyRunReader
 from swarm.formatting.ids import PART_OF_ID
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.wire import EventView, Page, TaskView
@@ -16,7 +16,7 @@ from swarm.wire import EventView, Page, TaskView
 __all__ = ["TaskReader"]
 
 
-class TaskReader(RepairReader):
+class TaskReader(LazyRunReader):
     """The task queries of the ledger reader."""
 
     def task(self, task: TaskId, owner: str | None = None, *, now: float | None = None) -> TaskView | None:

@@ -1,18 +1,17 @@
-"""A probe that every Python process loads if this directory is on its path. It logs the use of the crawler.
+"""A probe that every Python process loads if this directory is on its path. It logs what the process loads.
 
 Each line of ``$PROBE_DIRECTORY/log`` is ``[PROGRAM, EVENT, SUBJECT]``. The events are ``spawn`` for a subprocess,
-``call`` for crawler code that runs while the file ``$PROBE_DIRECTORY/calling`` exists, and ``setup`` for the rest.
+and ``module`` for one of the project's modules.
 """
 
 import json
 import os
 import re
 import sys
-import threading
 
 DIRECTORY = os.environ["PROBE_DIRECTORY"]
 PROGRAM = next((word for word in sys.orig_argv if word in ("swarm-root", "swarm-worker")), "script")
-CRAWLER = re.compile(r"/((?:swarm|rendezvous(?:/ledger|/policy)?)/crawler/.+)")
+MODULE = re.compile(r".*/((?:swarm|rendezvous)/.+)\.py")
 
 _logged = set()
 
@@ -24,18 +23,11 @@ def log(event, subject):
             file.write(json.dumps([PROGRAM, event, subject]) + "\n")
 
 
-def trace(frame, event, argument):
-    code = frame.f_code
-    if "/crawler/" in code.co_filename and (match := CRAWLER.search(code.co_filename)):
-        is_calling = os.path.exists(os.path.join(DIRECTORY, "calling"))
-        log("call" if is_calling else "setup", f"{match[1]}:{code.co_qualname}")
-
-
 def audit(event, arguments):
     if event == "subprocess.Popen":
         log("spawn", " ".join(map(str, arguments[1])))
+    elif event == "exec" and (match := MODULE.fullmatch(getattr(arguments[0], "co_filename", ""))):
+        log("module", match[1].replace("/", "."))
 
 
 sys.addaudithook(audit)
-sys.settrace(trace)
-threading.settrace(trace)
