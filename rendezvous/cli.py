@@ -43,7 +43,7 @@ from swarm.formatting.counts import number_of
 from swarm.model import Role
 from swarm.process.command_line import EXIT_USAGE, Command
 from swarm.process.command_line import run as run_program
-from swarm.process.fast_import import configure_process, import_lean
+from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.settings import bytes_size
 from swarm.urls.canonical import is_this_machine
 
@@ -174,7 +174,7 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     from rendezvous.http_client import import_aiohttp
 
     import_aiohttp()
-    import_lean("structlog", "rendezvous.root")
+    import_lean("structlog", KECCAK_BACKEND, "rendezvous.root")
     from rendezvous.commands.display import RootDisplay
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen

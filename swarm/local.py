@@ -30,7 +30,7 @@ from swarm.model import Address, JobId
 from swarm.net.proxy import list_proxy_variables
 from swarm.process.browser import find_browser
 from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
-from swarm.process.fast_import import import_lean
+from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.idle import close_idle
 from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address
 from swarm.protocol.membership import Membership, Program, listen
@@ -55,11 +55,7 @@ NOTICE_INTERVAL_S: Final = 24 * 3600
 #: The worker's limits that a user can change, although the commands have no options for them.
 _WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIMEOUT", "SWARM_PROCESSES")
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
-_SHARED_MODULES: Final = (
-    "swarm.process.logs",
-    "swarm.web.robots_file",
-    "eth_hash.backends.pycryptodome",
-)
+_SHARED_MODULES: Final = ("swarm.process.logs", "swarm.web.robots_file", KECCAK_BACKEND)
 
 
 @attrs.frozen(kw_only=True)

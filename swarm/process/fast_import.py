@@ -15,6 +15,8 @@ __all__ = ["import_lean"]
 #: httpx imports the first two for its CLI and structlog for coloured tracebacks. We use neither feature. Without cffi,
 #: pycryptodome uses ctypes and does not load a C parser. structlog imports Twisted if Scrapy is installed.
 UNUSED: Final = ("rich", "pygments", "cffi", "twisted")
+#: The root and the worker hash at every start, so they pass this module to ``import_lean``.
+KECCAK_BACKEND: Final = "eth_hash.backends.pycryptodome"
 #: Net allocations between collections. At the default of 700, a page's objects are scanned repeatedly while in flight.
 _GC_THRESHOLD: Final = 20_000
 _is_own_process = False

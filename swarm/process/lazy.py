@@ -5,9 +5,13 @@ A target has the form ``"module:name"``.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+import importlib
+import sys
+from collections.abc import Callable, Iterator
 from functools import partial
 from pkgutil import resolve_name
+from types import ModuleType
 from typing import Any
 
 __all__: list[str] = []
@@ -25,6 +29,31 @@ def lazy_function(target: str) -> Callable[..., Any]:
 def lazy_instance(target: str, *args: object, **kwargs: object) -> Any:
     """Return a proxy that instantiates a class when an attribute other than ``aclose`` is first read."""
     return _Proxy(partial(lazy_function(target), *args, **kwargs))
+
+
+@contextlib.contextmanager
+def defer_import(name: str, **attributes: object) -> Iterator[None]:
+    """Make ``import name`` bind a stand-in, which imports the module when one of its attributes is first read.
+
+    This is for third-party packages that import what we do not use. The application keeps all their features, in any
+    thread. The stand-in has the given ``attributes`` without importing the module.
+    """
+    stand_in = ModuleType(name)
+
+    def remove() -> None:
+        if sys.modules.get(name) is stand_in:
+            sys.modules.pop(name, None)
+
+    def read(attribute: str) -> Any:
+        remove()
+        return getattr(importlib.import_module(name), attribute)
+
+    vars(stand_in).update(attributes, __getattr__=read)
+    sys.modules.setdefault(name, stand_in)
+    try:
+        yield
+    finally:
+        remove()
 
 
 class _Proxy:

@@ -22,7 +22,7 @@ from swarm.cli.worker.options import data_option, describe_options
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, HelpSections, run, setting_option
-from swarm.process.fast_import import configure_process, import_lean
+from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
 from swarm.process.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
@@ -176,7 +176,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     described = None
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
-    import_lean("httpx", "structlog", "swarm.worker.start")
+    import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start")
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
