@@ -14,7 +14,7 @@ import shutil
 import socket
 import threading
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import IO, Any, Final, cast
@@ -25,14 +25,17 @@ import orjson
 from swarm.client import Client, Receipt
 from swarm.content.manifest import RENDER_LABEL
 from swarm.errors import ApiError, SwarmError
+from swarm.fork_server import ForkedWorker, ensure_address, start_fork_server
 from swarm.formatting.sizes import format_bytes
-from swarm.model import Address, JobId
+from swarm.model import JobId
 from swarm.net.proxy import list_proxy_variables
 from swarm.process.browser import find_browser
 from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.idle import close_idle
-from swarm.protocol.identity import ETH_FILE, is_locked, open_identity, read_address
+from swarm.process.lazy import import_httpx
+from swarm.process.platform import supports_fork
+from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.web.agent import trusted_cas
 from swarm.wire import JobView, NewTask
@@ -55,7 +58,21 @@ NOTICE_INTERVAL_S: Final = 24 * 3600
 #: The worker's limits that a user can change, although the commands have no options for them.
 _WORKER_VARIABLES: Final = ("SWARM_MAX_BODY", "SWARM_MAX_FILE", "SWARM_FETCH_TIMEOUT", "SWARM_PROCESSES")
 #: Slow modules that both the root and the worker use. They are imported once, before the fork.
-_SHARED_MODULES: Final = ("swarm.process.logs", "swarm.web.robots_file", KECCAK_BACKEND)
+_SHARED_MODULES: Final = (
+    "swarm.content.login",
+    "swarm.eth.vouchers",
+    "swarm.net.bind",
+    "swarm.process.command_line",
+    "swarm.process.logs",
+    "swarm.process.settings",
+    "swarm.protocol.identity",
+    "swarm.protocol.inputs",
+    "swarm.protocol.poll",
+    "swarm.storage.blocks",
+    "swarm.web.robots_file",
+    "urllib.request",
+    KECCAK_BACKEND,
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -99,10 +116,12 @@ class LocalSettings:
 
 @attrs.frozen
 class _Root:
-    """The connection to the root, and its process if this program started it."""
+    """The connection to the root, and its process or fork server if this program started it."""
 
     membership: Membership
     process: Child | None = None
+    #: The workers that the fork server has started.
+    workers: Sequence[ForkedWorker] = ()
 
     def introduce(self, program: Program, directory: Path) -> bool:
         """Wait until the root admits the program. Return False if another program's root has stopped instead."""
@@ -349,27 +368,24 @@ def _build_environment(settings: LocalSettings, directory: Path, environment: Ma
 
 def _join(settings: LocalSettings, directory: Path, environment: dict[str, str]) -> LocalClient | None:
     """Connect to the root or start it, and start the workers. Return None if the last root is still stopping."""
+    homes = _find_unused_directories(directory, settings.workers)
     try:
         root = _Root(Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S))
     except (FileNotFoundError, ConnectionError):
         if is_locked(directory / "root"):
             return _join_earlier_release(settings, directory)
-        root = _start_root(settings, directory, environment)
+        root = _start_root(settings, directory, environment, homes)
     with ExitStack() as cleanup:
         cleanup.callback(root.leave)
-        programs = ChildProcesses()
+        programs = ChildProcesses(root.workers)
         cleanup.callback(programs.stop)
         _preload("httpx", "httpcore")
-        homes = _find_unused_directories(directory, settings.workers)
-        addresses = tuple(map(_ensure_address, homes))
-        worker_env = dict(environment)
-        if settings.python_path:
-            worker_env["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, settings.python_path))
+        # Computing an address needs slow imports, which the fork server already has.
+        known = {worker.directory: worker.read_address(START_TIMEOUT_S) for worker in root.workers}
+        addresses = tuple(known.get(home) or ensure_address(home) for home in homes)
         # Workers load their modules while the root starts, then read the join link from stdin.
-        workers = [
-            programs.start(home.with_suffix(".log"), _worker_command(settings, home), worker_env, pipe_stdin=True)
-            for home in homes
-        ]
+        workers = root.workers or _start_workers(programs, settings, homes, environment)
+        import_httpx()  # while the root starts
         if not root.introduce(_describe_program(settings, addresses, environment), directory):
             return None
         info = orjson.loads((directory / _READY).read_bytes())
@@ -413,14 +429,30 @@ def _in_use(reason: str) -> SwarmError:
     )
 
 
-def _start_root(settings: LocalSettings, directory: Path, environment: dict[str, str]) -> _Root:
+def _start_root(settings: LocalSettings, directory: Path, environment: dict[str, str], homes: list[Path]) -> _Root:
     (directory / _READY).unlink(missing_ok=True)
     _preload(*_SHARED_MODULES)
     command = _root_command(settings, directory)
+    log = directory / "root.log"
     with listen(directory / _SOCKET) as listener:
         # Connecting first means that the root exits even if this program is killed while it starts.
         membership = Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S)
-        return _Root(membership, start_detached(directory / "root.log", command, environment, stdin=listener))
+        if can_fork() or not supports_fork() or not homes or settings.python_path:
+            return _Root(membership, start_detached(log, command, environment, stdin=listener))
+        workers = {home: _worker_command(settings, home) for home in homes}
+        started = start_fork_server(log, command, environment, stdin=listener, workers=workers, modules=_SHARED_MODULES)
+        return _Root(membership, *started)
+
+
+def _start_workers(
+    programs: ChildProcesses, settings: LocalSettings, homes: list[Path], environment: dict[str, str]
+) -> list[Child]:
+    if settings.python_path:
+        environment = environment | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, settings.python_path))}
+    return [
+        programs.start(home.with_suffix(".log"), _worker_command(settings, home), environment, pipe_stdin=True)
+        for home in homes
+    ]
 
 
 def _find_unused_directories(directory: Path, count: int) -> list[Path]:
@@ -453,14 +485,6 @@ def _check_space(directory: Path, needed_bytes: int) -> None:
 def _preload(*modules: str) -> None:
     if can_fork():
         import_lean(*modules)
-
-
-def _ensure_address(directory: Path) -> Address:
-    """Return the address of a local worker, creating its keys on first use."""
-    if (directory / ETH_FILE).exists():
-        return read_address(directory)
-    with open_identity(directory) as identity:
-        return identity.address
 
 
 def _root_command(settings: LocalSettings, directory: Path) -> list[str]:

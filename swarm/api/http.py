@@ -23,7 +23,8 @@ from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import AGENT
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import is_untrusted, reason_of
-from swarm.net.http_clients import HttpClients, import_httpx
+from swarm.net.http_clients import HttpClients
+from swarm.process.lazy import import_httpx
 from swarm.process.platform import detect_lost_peer, limit_unsent_bytes
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode

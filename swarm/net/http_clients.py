@@ -7,8 +7,6 @@ clients are closed only when the last request has returned.
 from __future__ import annotations
 
 import contextlib
-import functools
-import importlib.util
 import logging
 import os
 import socket
@@ -20,7 +18,6 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.net.interruption import Interruption, get_thread_interruption
-from swarm.process.lazy import defer_import, lazy_function
 
 if TYPE_CHECKING:
     import httpx
@@ -32,17 +29,6 @@ OnConnect = Callable[[socket.socket], object]
 
 _is_own_request: Final = ContextVar("is_own_request", default=False)
 _pools: Final[weakref.WeakSet[HttpClients]] = weakref.WeakSet()
-
-
-@functools.cache
-def import_httpx() -> None:
-    """Import httpx without its command line and its trio backend, which take two thirds of the time."""
-    with (
-        defer_import("httpx._main", __path__=[], main=lazy_function("httpx._main:main")),
-        defer_import("trio", __spec__=importlib.util.find_spec("trio")),
-    ):
-        importlib.import_module("httpx")
-        importlib.import_module("httpcore")
 
 
 class _Loan:

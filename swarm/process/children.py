@@ -1,7 +1,7 @@
 """Child processes that run this package's programs and exit with their parent.
 
 The ``swarm`` command forks them, which saves importing the same modules three times. Inside another application, where
-forking is not safe, they are started in a new interpreter.
+forking is not safe, they are started in a new interpreter or by ``fork_server``.
 
 When the parent dies, its children are killed. Both programs are crash-safe, and a graceful stop would keep their
 directories locked while the user reruns the command. Only ``start_detached`` starts a program that outlives its parent.
@@ -20,9 +20,10 @@ import sys
 import threading
 import time
 import traceback
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import IO, Final, NoReturn
+from typing import IO, Final, NoReturn, Protocol
 
 from swarm.process.fast_import import is_own_process
 from swarm.process.platform import exit_with_parent, is_fork_safe, set_process_name
@@ -68,6 +69,15 @@ class _Fork:
 Child = subprocess.Popen[bytes] | _Fork
 
 
+class Stoppable(Protocol):
+    """A running program, which need not be a child of this process."""
+
+    @property
+    def stdin(self) -> IO[bytes] | None: ...
+    def poll(self) -> int | None: ...
+    def send_signal(self, number: int, /) -> None: ...
+
+
 class ChildProcesses:
     """A group of programs that are stopped in reverse order.
 
@@ -75,8 +85,8 @@ class ChildProcesses:
     New programs are therefore started from a dedicated thread that lives until ``stop``.
     """
 
-    def __init__(self) -> None:
-        self._processes: list[Child] = []
+    def __init__(self, running: Sequence[Stoppable] = ()) -> None:
+        self._processes = list(running)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="local-swarm")
 
     @property
@@ -117,8 +127,13 @@ class ChildProcesses:
 
 def start_detached(log: Path, command: list[str], environment: dict[str, str], *, stdin: socket.socket) -> Child:
     """Start a program that decides for itself when to exit. Call its ``wait`` method to collect its exit status."""
+    return start_program(log, command, environment, stdin.fileno(), _DETACHED)
+
+
+def start_program(log: Path, command: list[str], environment: dict[str, str], stdin: int, parent_pid: int) -> Child:
+    """Fork a program if that is safe, or else start it in a new interpreter."""
     start = _Fork if can_fork() else _spawn
-    return start(log, command, environment, stdin.fileno(), _DETACHED)
+    return start(log, command, environment, stdin, parent_pid)
 
 
 def can_fork() -> bool:
@@ -126,7 +141,7 @@ def can_fork() -> bool:
     return is_own_process() and is_fork_safe()
 
 
-def _wait(process: Child) -> None:
+def _wait(process: Stoppable) -> None:
     deadline = time.monotonic() + STOP_TIMEOUT_S
     while process.poll() is None and time.monotonic() < deadline:
         time.sleep(_WAIT_INTERVAL_S)
@@ -136,13 +151,21 @@ def _spawn(
     log: Path, command: list[str], environment: dict[str, str], stdin: int, parent_pid: int
 ) -> subprocess.Popen[bytes]:
     # The console scripts are not always next to the interpreter, for example after ``pip install --user``.
+    return spawn_module(log, [__name__, str(parent_pid), *command], environment, stdin)
+
+
+def spawn_module(
+    log: Path, arguments: list[str], environment: dict[str, str], stdin: int, descriptors: Sequence[int] = ()
+) -> subprocess.Popen[bytes]:
+    """Run ``python -m`` in its own process group."""
     with log.open("wb") as file:
         return subprocess.Popen(
-            [sys.executable, "-P", "-m", __name__, str(parent_pid), *command],
+            [sys.executable, "-P", "-m", *arguments],
             stdin=stdin,
             stdout=file,
             stderr=file,
             env=environment,
+            pass_fds=descriptors,
             process_group=0,
         )
 

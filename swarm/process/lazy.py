@@ -6,10 +6,10 @@ A target has the form ``"module:name"``.
 from __future__ import annotations
 
 import contextlib
-import importlib
+import importlib.util
 import sys
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
@@ -31,8 +31,19 @@ def lazy_instance(target: str, *args: object, **kwargs: object) -> Any:
     return _Proxy(partial(lazy_function(target), *args, **kwargs))
 
 
+@cache
+def import_httpx() -> None:
+    """Import httpx without its command line and its trio backend, which take two thirds of the time."""
+    with (
+        _defer_import("httpx._main", __path__=[], main=lazy_function("httpx._main:main")),
+        _defer_import("trio", __spec__=importlib.util.find_spec("trio")),
+    ):
+        importlib.import_module("httpx")
+        importlib.import_module("httpcore")
+
+
 @contextlib.contextmanager
-def defer_import(name: str, **attributes: object) -> Iterator[None]:
+def _defer_import(name: str, **attributes: object) -> Iterator[None]:
     """Make ``import name`` bind a stand-in, which imports the module when one of its attributes is first read.
 
     This is for third-party packages that import what we do not use. The application keeps all their features, in any

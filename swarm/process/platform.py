@@ -108,12 +108,14 @@ def keep_freed_memory() -> None:
     bytes(_REUSED_BLOCK_BYTES)
 
 
-def is_fork_safe() -> bool:
-    """Return whether this process has no other thread, not even in a C library.
+def supports_fork() -> bool:
+    """Return whether a new interpreter can be forked. On macOS, the system libraries start threads."""
+    return _IS_LINUX
 
-    Forking is never safe on macOS, whose system libraries start threads.
-    """
-    return _IS_LINUX and len(list(Path("/proc/self/task").glob("*"))) == 1
+
+def is_fork_safe() -> bool:
+    """Return whether this process has no other thread, not even in a C library."""
+    return supports_fork() and len(list(Path("/proc/self/task").glob("*"))) == 1
 
 
 def is_executable_memory_denied() -> bool:

@@ -60,7 +60,8 @@ async def open_executors(
             directory = settings.data.expanduser().resolve() / CHILDREN_DIRECTORY
             general[CODE_KIND] = CodeExecutor(children, sandbox, settings.code_senders, directory, environment)
             say(_describe_consent(settings, sandbox))
-        executors = load_executors({**functions, **general, **(extra or {})})
+        plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
+        executors = load_executors({**functions, **general, **(extra or {})}, plugins=plugins)
         if functions:
             _check_count(len(functions), MAX_KINDS - (len(executors) - len(functions)))
             _print_functions(children, say)

@@ -52,10 +52,10 @@ def read_log(directory, program, event):
     return [subject for *key, subject in entries if key == [program, event]]
 
 
-def test_caller_loads_no_crawler_module(directory):
+def test_caller_loads_neither_the_crawler_nor_the_extras_of_httpx(directory):
     modules = json.loads((directory / "outcome").read_text())["modules"]
     assert "swarm.pool.executor" in modules
-    assert [name for name in modules if name.startswith("swarm.crawl")] == []
+    assert [name for name in modules if name.startswith(("swarm.crawl", "trio", "rich"))] == []
 
 
 def test_worker_starts_no_parser(directory):
@@ -64,7 +64,12 @@ def test_worker_starts_no_parser(directory):
     assert [command for command in commands if "parser_process" in command] == []
 
 
-@pytest.mark.parametrize("program", ["swarm-worker", "swarm-root"])
-def test_swarm_loads_no_crawler_module(directory, program):
-    assert "swarm.model" in read_log(directory, program, "module"), "the probe records no module"
-    assert [name for name in read_log(directory, program, "module") if "crawler" in name] == []
+def test_no_process_loads_a_crawler_module(directory):
+    assert "rendezvous.root" in read_log(directory, "swarm-root", "module")
+    assert "swarm.worker.run" in read_log(directory, "swarm-worker", "module")
+    assert [line for line in (directory / "log").read_text().splitlines() if ".crawler." in line] == []
+
+
+def test_root_and_worker_share_their_imports(directory):
+    for program in ("swarm-root", "swarm-worker"):
+        assert "swarm.model" not in read_log(directory, program, "module")

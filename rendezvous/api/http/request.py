@@ -6,6 +6,7 @@ an aiohttp response of its own.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import typing
 from collections.abc import Awaitable, Callable
@@ -108,10 +109,6 @@ Reply = msgspec.Struct | CustomResponse[Any] | Refusal | web.StreamResponse
 Handler = Callable[[Any, Any], Awaitable[Reply]]
 
 
-def _get_body_type(route: Route) -> type[msgspec.Struct] | None:
-    return next(iter(typing.get_args(typing.get_type_hints(route.handler)["call"])), None)
-
-
 @attrs.frozen
 class Route:
     """An entry in the route table.
@@ -142,8 +139,11 @@ class Route:
     max_body_bytes: int = DEFAULT_BODY_BYTES
     limited: bool = True
     enveloped: bool = False
-    #: The type of the request body, if there is one.
-    body: type[msgspec.Struct] | None = attrs.field(init=False, default=attrs.Factory(_get_body_type, takes_self=True))
+
+    @functools.cached_property
+    def body(self) -> type[msgspec.Struct] | None:
+        """The type of the request body, if there is one."""
+        return next(iter(typing.get_args(typing.get_type_hints(self.handler)["call"])), None)
 
     @property
     def summary(self) -> str:

@@ -250,7 +250,7 @@ async def _describe_competition(
 ) -> tuple[list[str], list[str]]:
     """Return the clauses that say who holds the cores and what is ahead of a task, if it only waits for its turn."""
     capable = {ref for ref, refusal in refusals if refusal is None or refusal.code in _BUSY}
-    if view.urls or not capable:
+    if not capable or not choose_rules(view.kind, view.urls).takes_turns:
         return [], []
     workers = [worker.facts for worker in server.fleet.live()]
     competition, held = await server.ledger.read(

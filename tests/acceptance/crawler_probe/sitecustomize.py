@@ -10,7 +10,6 @@ import re
 import sys
 
 DIRECTORY = os.environ["PROBE_DIRECTORY"]
-PROGRAM = next((word for word in sys.orig_argv if word in ("swarm-root", "swarm-worker")), "script")
 MODULE = re.compile(r".*/((?:swarm|rendezvous)/.+)\.py")
 
 _logged = set()
@@ -20,7 +19,7 @@ def log(event, subject):
     if (event, subject) not in _logged:
         _logged.add((event, subject))
         with open(os.path.join(DIRECTORY, "log"), "a") as file:
-            file.write(json.dumps([PROGRAM, event, subject]) + "\n")
+            file.write(json.dumps([sys.argv[0], event, subject]) + "\n")
 
 
 def audit(event, arguments):
