@@ -132,7 +132,7 @@ class OpenJobCalls:
         upload_blocks(self._connection, job, root, blocks)
 
     def upload_small_inputs(self, job: JobId, inputs: Mapping[Cid, bytes]) -> None:
-        """Upload inputs of up to 1 MiB each, by their CIDs, in one request of up to 4 MiB. It needs a root of 0.4.0."""
+        """Upload inputs of one block each, by their CIDs, in one request of up to 4 MiB. It needs a root of 0.4.0."""
         body = b"".join(encode_car(inputs.items()))
         self._connection.send("POST", f"/v1/jobs/{job}/small-inputs", body=body, headers={"Content-Type": CAR_TYPE})
 

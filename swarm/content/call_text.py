@@ -13,7 +13,7 @@ import msgspec
 import orjson
 
 from swarm.content.call_values import SCALAR_TYPES, from_json
-from swarm.content.calls import MAX_INLINE_BYTES, PART_NAME, Call
+from swarm.content.calls import MAX_INLINE_BYTES, Call
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.layout import ARGUMENTS_TAG, read_record, split_pairs
 from swarm.errors import MalformedInput
@@ -79,8 +79,7 @@ def _format_object(value: Any) -> str:
 
 def _format_arguments(call: Call) -> str:
     if isinstance(call.arguments, ContentRef):
-        part_bytes = sum(file.size_bytes for file in call.files if file.name == PART_NAME)
-        return f"<{format_bytes(call.arguments.size_bytes + part_bytes)} of arguments>"
+        return f"<{format_bytes(call.arguments.size_bytes)} of arguments>"
     if len(call.arguments) > _MAX_PARSED_CHARS:
         return f"<{format_bytes(len(call.arguments))} of arguments>"
     try:

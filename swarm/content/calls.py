@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Annotated, Any, Final
 
 import msgspec
 
 from swarm.content.call_values import InputFile
+from swarm.content.cid import Link, is_raw, link_leaves
 from swarm.content.environment import PythonVersion
 from swarm.content.manifest import ContentRef
+from swarm.model import Cid
 from swarm.wire import Count
 from swarm.wire.workers import Resources
 
@@ -32,12 +34,8 @@ CODE_KIND: Final = KIND_PREFIX + "code"
 SENDER_LABEL_PREFIX: Final = "code-from:"
 #: A worker with this label runs sent code in a sandbox without the network, so a call there has no side effects.
 ISOLATED_LABEL: Final = "code-isolated"
-#: A worker with this label reads arguments whose large parts are separate inputs, and ``TaskBody.arguments``.
+#: A worker with this label reads ``Call.parts`` and ``TaskBody.arguments``.
 PARTS_LABEL: Final = "argument-parts"
-#: The name of such an input among a call's files.
-PART_NAME: Final = "argument-part"
-#: In the ``meta`` of a call that was sent again with whole arguments, the task that had them in parts.
-REPLACES_KEY: Final = "replaces"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
@@ -94,6 +92,14 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     snapshot: ContentRef | None = None
 
 
+class ArgumentPart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A range of a call's encoded arguments that is an input of its own."""
+
+    content: ContentRef
+    #: The worker keeps it for other calls. Otherwise, it is a single block.
+    is_cached: bool = False
+
+
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The spec of a task that calls a function."""
 
@@ -140,6 +146,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     summary: str | None = None
     #: The addresses of the workers that decline this call, because it is a copy of one for which they are too slow.
     avoids: tuple[str, ...] = ()
+    #: The inputs that the root block of ``arguments`` links to. Workers before 0.4.0 download them as one file.
+    parts: Annotated[tuple[ArgumentPart, ...], msgspec.Meta(max_length=100)] = ()
 
     @property
     def entry(self) -> str:
@@ -157,8 +165,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def inputs(self) -> tuple[ContentRef, ...]:
         """The uploaded content that the call needs."""
         refs = [ContentRef(file.cid, file.size_bytes) for file in self.files]
-        if isinstance(self.arguments, ContentRef):
-            refs.append(self.arguments)
+        refs += (part.content for part in self.list_parts())
         if self.stamps_input is not None:
             refs.append(self.stamps_input)
         if self.code is not None:
@@ -166,6 +173,19 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.initializer is not None:
             refs += self.initializer.inputs
         return tuple(dict.fromkeys(refs))
+
+    def list_parts(self) -> tuple[ArgumentPart, ...]:
+        """Return the inputs that make up the arguments. Inline arguments have none."""
+        if isinstance(self.arguments, str):
+            return ()
+        return self.parts or (ArgumentPart(self.arguments, is_cached=not is_raw(self.arguments.cid)),)
+
+
+def link_parts(parts: Sequence[ArgumentPart]) -> tuple[ContentRef, dict[Cid, bytes]]:
+    """Return the file that consists of these parts, and the node that links them."""
+    links = [Link(part.content.cid, part.content.size_bytes) for part in parts]
+    root, nodes = link_leaves(links)
+    return ContentRef(root, sum(link.size_bytes for link in links)), dict(nodes)
 
 
 def name_kind(function: str) -> str:

@@ -212,8 +212,8 @@ class _Runner:
 
     def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         paths = {file: Path(os.fsdecode(path)) for file, path in request.files}
-        if request.arguments_path is not None:
-            body = Path(os.fsdecode(request.arguments_path)).read_bytes()
+        if request.parts:
+            body = _insert_parts(body, request.parts)
         if self._privacy is None:
             return codec.decode_arguments(body, paths.__getitem__)
         is_same_user = is_signed(request.function, body, request.signature)
@@ -269,6 +269,16 @@ def _restore_directory(path: str | None) -> frozenset[Undone]:
     with contextlib.suppress(OSError):  # the function has removed it
         os.chdir(path)
     return frozenset({Undone.DIRECTORY})
+
+
+def _insert_parts(body: bytes, parts: tuple[tuple[int, bytes], ...]) -> bytes:
+    pieces: list[bytes] = []
+    start = 0
+    for offset, path in parts:
+        pieces += body[start:offset], Path(os.fsdecode(path)).read_bytes()
+        start = offset
+    pieces.append(body[start:])
+    return b"".join(filter(None, pieces))  # a single piece is not copied
 
 
 def _set_temporary_directory(variable: str | None, cached: str | None) -> None:

@@ -16,7 +16,8 @@ import structlog
 import trio
 
 from swarm.content.call_reports import Undone, encode_report
-from swarm.content.calls import Call, name_kind
+from swarm.content.call_values import MAX_VALUE_BYTES
+from swarm.content.calls import Call, link_parts, name_kind
 from swarm.content.cid import is_raw
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
@@ -287,12 +288,15 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
         for file in call.files
     ]
     body = b""
-    arguments_path = None
+    parts = []
     if isinstance(call.arguments, ContentRef):
-        if is_repeated or tools.read_input is None or not is_raw(call.arguments.cid):
-            arguments_path = await download(call.arguments, "arguments")
-        else:
-            body = await tools.read_input(call.arguments)
+        if call.parts and (link_parts(call.parts)[0] != call.arguments or call.arguments.size_bytes > MAX_VALUE_BYTES):
+            raise TaskFailed(Reason.BAD_SPEC, "the parts of the arguments are too large, or do not match them")
+        for part in call.list_parts():
+            if is_repeated or part.is_cached or tools.read_input is None or not is_raw(part.content.cid):
+                parts.append((len(body), await download(part.content, "arguments")))
+            else:
+                body += await tools.read_input(part.content)
     elif call.is_base64:
         try:
             body = base64.b64decode(call.arguments, validate=True)
@@ -302,7 +306,7 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
         body = call.arguments.encode()
     request = Request(
         function=call.entry,
-        arguments_path=arguments_path,
+        parts=tuple(parts),
         files=tuple(files),
         encoding=_choose_encoding(call),
         keeps_tuples=call.keeps_tuples,

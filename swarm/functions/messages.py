@@ -63,13 +63,14 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
-    """A call. The frame's body holds its arguments, unless they are in the file at ``arguments_path``.
+    """A call. The frame's body holds its arguments, except for the ``parts`` that are files.
 
     Paths are bytes, because they need not be valid UTF-8.
     """
 
     function: str
-    arguments_path: bytes | None = None
+    #: The files to insert into the body, each with its offset there.
+    parts: tuple[tuple[int, bytes], ...] = ()
     #: The local path of each file among the arguments.
     files: tuple[tuple[InputFile, bytes], ...] = ()
     encoding: Encoding = Encoding.JSON

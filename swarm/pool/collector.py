@@ -20,7 +20,7 @@ import attrs
 import msgspec
 
 from swarm.api.references import match_job
-from swarm.content.calls import REPLACES_KEY, Call, is_call
+from swarm.content.calls import Call, is_call
 from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
 from swarm.functions.definitions import define_plain, get_definition, name_module
@@ -154,9 +154,7 @@ class Collector:
         status = client.job(job)  # read first, because the job may get its last calls during the listing
         routes: dict[str, Route] = {}
         calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
-        replaced = set()
         for view in client.tasks(job=job):
-            replaced.add(view.meta.get(REPLACES_KEY))
             call = _read_call(view)
             if call.function not in routes:
                 routes[call.function] = _find_route(call, self._swarm)
@@ -164,7 +162,7 @@ class Collector:
             if key not in calls or calls[key][0] < view.id:  # a call that was repeated has several tasks
                 calls[key] = (view.id, routes[call.function])
         ordered = (calls[key] for key in sorted(calls, key=lambda key: key[0]))
-        waiting = {task: (_bind(_AttachedFuture(), task), route) for task, route in ordered if task not in replaced}
+        waiting = {task: (_bind(_AttachedFuture(), task), route) for task, route in ordered}
         futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
         _warn_if_partial(status, len(futures))
         if waiting:

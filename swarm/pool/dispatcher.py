@@ -29,7 +29,7 @@ from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
 from swarm.pool.swarms import Session, SharedSwarm
-from swarm.pool.uploads import Block
+from swarm.pool.uploads import Blocks
 from swarm.process.idle import close_idle
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
@@ -280,8 +280,6 @@ class Dispatcher:
     def _forget(self, call: PendingCall) -> None:
         with self._changed:
             self._pending.pop(call.number, None)
-            if self._session is not None:
-                self._session.tasks.copies.discard(call.number)
             self._protected.discard(call.number)
             self._protect_oldest()
             if not self._pending:
@@ -297,7 +295,6 @@ class Dispatcher:
         with ExitStack() as resources:
             try:
                 session = open_session(resources)
-                resources.callback(session.tasks.copies.clear)
             except BaseException as exc:
                 self.connected.set_exception(exc)
                 raise
@@ -402,7 +399,7 @@ class Dispatcher:
     def _build_tasks(self, session: Session, batch: Sequence[PendingCall]) -> dict[PendingCall, NewTask]:
         """Return the tasks of the calls whose arguments the root has accepted, in order."""
         builds: dict[PendingCall, Callable[[], NewTask]] = {}
-        blocks: dict[int, Block] = {}
+        blocks: dict[int, Blocks] = {}
         for call in batch:
             if call.draft is not None:
                 builds[call] = partial(session.tasks.build, call.draft, call.number, blocks)
@@ -464,7 +461,6 @@ class Dispatcher:
             self.on_poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
-            session.tasks.withdraw_stranded(self._list_pending())
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)

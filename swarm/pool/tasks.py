@@ -6,26 +6,20 @@ import base64
 import math
 import threading
 import time
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from cachetools import TTLCache
 
-from swarm.content.call_values import InputFile
-from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, PARTS_LABEL, REPLACES_KEY, Call, SentCode
-from swarm.content.cid import LEAF_BYTES, raw_cid
+from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, ArgumentPart, Call, SentCode
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded, Encoding
 from swarm.errors import UnsupportedValue
 from swarm.functions.paths import sign_arguments
 from swarm.jobs.job_options import JobOptions
-from swarm.model import JobId, Status
-from swarm.pool.argument_copies import ArgumentCopies
+from swarm.model import JobId
 from swarm.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
-from swarm.pool.routes import Route
-from swarm.pool.uploads import ArgumentUploader, Block
-from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, MAX_REQUIRED_LABELS, NewTask, Requires
+from swarm.pool.uploads import ArgumentUploader, Blocks
+from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, NewTask, Requires
 from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:
@@ -48,21 +42,13 @@ class TaskBuilder:
         self._lock: Final = threading.RLock()
         self._support: Final[dict[str, tuple[float, KindSupport | None]]] = {}
         self._initializers: Final[dict[SentCode | None, Call]] = {}
-        self._reads_parts: Final[TTLCache[tuple[str, ...], bool]] = TTLCache(math.inf, SUPPORT_LIFETIME_S)
         self.uploader: Final = ArgumentUploader(client, job)
-        self.copies: Final = ArgumentCopies()
 
-    def build(self, draft: Draft, number: int, batch: dict[int, Block] | None = None) -> NewTask:
+    def build(self, draft: Draft, number: int, batch: dict[int, Blocks] | None = None) -> NewTask:
         """Return a call's task. Arguments that are added to ``batch`` must be uploaded before it is submitted."""
         definition = draft.definition
         arguments = self._choose_arguments(draft)
         labels = (*self._options.labels, *draft.route.labels)
-        max_inline_bytes = MAX_INLINE_BYTES
-        if (rest := self._extract_parts(arguments, number, draft.route, labels)) is not None:
-            arguments = rest
-            max_inline_bytes = 0  # the rest is stored encrypted too
-            if draft.route.local is None:
-                labels += (PARTS_LABEL,)
         versions = _list_versions(draft)
         # A worker from before 0.3.0 would ignore these, and give a wrong result.
         new_options = (definition.keeps_tuples, definition.resources, draft.initializer, draft.max_calls_per_child)
@@ -70,7 +56,7 @@ class TaskBuilder:
             versions[BINARY_VALUES] = BINARY_VALUES_VERSION
         return NewTask(
             kind=draft.route.kind,
-            spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, max_inline_bytes, batch)),
+            spec=msgspec.to_builtins(self._build_spec(draft, arguments, number, MAX_INLINE_BYTES, batch)),
             meta={NUMBER_KEY: number},
             requires=Requires(labels=labels, versions=versions),
             reward_wei=str(self._options.reward_wei),
@@ -79,55 +65,18 @@ class TaskBuilder:
         )
 
     def rebuild(self, call: PendingCall) -> NewTask:
-        """Return a copy of a call's last task with the code of its route."""
+        """Return a copy of a call's last task with the code of its route. Only the root has kept its arguments."""
         task = self._client.task(call.replaced[-1])
         labels = (*self._options.labels, *call.route.labels)
-        spec = task.spec | {"code": msgspec.to_builtins(call.route.code)}
-        meta = task.meta
-        if call.number in self.copies and self._has_only_old_workers(call):
-            data, parts = self.copies.take(call.number)
-            files = [file for file in msgspec.convert(task.spec, Call).files if file not in parts]
-            spec |= msgspec.to_builtins({"arguments": self._client.upload_input(self._job, data), "files": files})
-            meta = meta | {REPLACES_KEY: task.id}
-        elif PARTS_LABEL in task.requires.labels:
-            labels += (PARTS_LABEL,)
         return NewTask(
             kind=task.kind,
-            spec=spec,
-            meta=meta,
+            spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
+            meta=task.meta,
             requires=msgspec.structs.replace(task.requires, labels=labels),
             reward_wei=str(self._options.reward_wei),
             max_attempts=task.max_attempts,
             max_run_s=call.definition.timeout_s,
         )
-
-    def withdraw_stranded(self, calls: Sequence[PendingCall]) -> None:
-        """Have calls repeated with whole arguments, if they have workers but none of those reads parts."""
-        groups: dict[tuple[str, ...], list[PendingCall]] = {}
-        for call in calls:
-            if call.number in self.copies:
-                groups.setdefault((call.route.kind, *call.route.labels), []).append(call)
-        for group in groups.values():
-            if self._has_only_old_workers(group[0]):
-                self._withdraw_waiting(group)
-
-    def _withdraw_waiting(self, calls: Sequence[PendingCall]) -> None:
-        by_task = {call.task_id: call for call in calls}
-        tasks = self._client.tasks(job=self._job, status=Status.PENDING)
-        stranded = [task.id for task in tasks if task.id in by_task and PARTS_LABEL in task.requires.labels]
-        for task in stranded:
-            by_task[task].withdrawn = task
-        self._client.cancel_tasks(stranded)
-
-    def _has_only_old_workers(self, call: PendingCall) -> bool:
-        kind = call.route.kind
-        labels = (*self._options.labels, *call.route.labels)
-        version = str(call.definition.version) if call.route.is_offered else None
-        return not self._count(kind, (*labels, PARTS_LABEL), version) and self._count(kind, labels, version) > 0
-
-    def _count(self, kind: str, labels: tuple[str, ...], version: str | None = None) -> int:
-        support = self._client.kind_support(kind, labels=labels, version=version, trusted=self._options.trusted_only)
-        return 0 if support is None else support.workers
 
     def _build_spec(
         self,
@@ -135,17 +84,24 @@ class TaskBuilder:
         arguments: Encoded,
         number: int,
         max_inline_bytes: int,
-        batch: dict[int, Block] | None = None,
+        batch: dict[int, Blocks] | None = None,
     ) -> Call:
         data = arguments.data
         route = draft.route
         signature = sign_arguments(route.name, data) if arguments.paths and route.is_offered else None
         is_inline = len(data) <= max_inline_bytes
-        if is_inline and arguments.is_binary:
-            data = base64.b64encode(data)
+        content: str | ContentRef
+        parts: tuple[ArgumentPart, ...] = ()
+        if not is_inline:
+            content, parts = self._upload(draft, arguments, number, batch)
+        elif arguments.is_binary:
+            content = base64.b64encode(data).decode()
+        else:
+            content = data.decode()
         return Call(
             function=route.name,
-            arguments=data.decode() if is_inline else self._upload(data, number, batch),
+            arguments=content,
+            parts=parts,
             number=number,
             files=arguments.inputs,
             is_deterministic=draft.definition.is_deterministic,
@@ -169,43 +125,17 @@ class TaskBuilder:
             stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,
         )
 
-    def _upload(self, data: bytes, number: int, batch: dict[int, Block] | None) -> ContentRef:
-        if batch is None or len(data) > LEAF_BYTES:
-            return self._client.upload_input(self._job, data)
-        cid = raw_cid(data)
-        batch[number] = cid, data
-        return ContentRef(cid, len(data))
-
-    def _extract_parts(self, arguments: Encoded, number: int, route: Route, labels: tuple[str, ...]) -> Encoded | None:
-        if not (arguments.parts and (route.local is not None or self._all_read_parts(route.kind, labels))):
-            return None
-        parts: dict[InputFile, memoryview] = {}
-
-        def upload(content: memoryview) -> InputFile | None:
-            if (file := self.uploader.upload_part(content)) is not None:
-                parts[file] = content
-            return file
-
-        rest = arguments.extract_parts(upload)
-        if rest is not None and route.local is None and not route.confirms_errors:  # drop-ins are newer than 0.3.0
-            try:
-                self.copies.save(number, rest.data, parts)
-            except OSError:
-                return None
-        return rest
-
-    def _all_read_parts(self, kind: str, labels: tuple[str, ...]) -> bool:
-        """Return whether a call has workers, and would lose none by requiring ``PARTS_LABEL``."""
-
-        def count(*added: str) -> int:
-            return self._count(kind, labels + added)
-
-        with self._lock:
-            answer = self._reads_parts.get((kind, *labels))
-            if answer is None:
-                answer = len(labels) < MAX_REQUIRED_LABELS and 0 < count() <= count(PARTS_LABEL)
-                self._reads_parts[kind, *labels] = answer
-            return answer
+    def _upload(
+        self, draft: Draft, arguments: Encoded, number: int, batch: dict[int, Blocks] | None
+    ) -> tuple[ContentRef, tuple[ArgumentPart, ...]]:
+        support = self._get_support(draft, max_age_s=math.inf)
+        if batch is None or support is None or not support.accepts_parts:
+            return self._client.upload_input(self._job, arguments.data), ()
+        blocks: Blocks = {}
+        uploaded = self.uploader.split(arguments, blocks)
+        if blocks:
+            batch[number] = blocks
+        return uploaded
 
     def _get_initializer(self, draft: Draft) -> Call:
         code = draft.route.code

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import attrs
 from cachetools import LRUCache
 
-from swarm.content.call_values import InputFile
-from swarm.content.calls import PART_NAME
-from swarm.content.cid import LEAF_BYTES
+from swarm.content.calls import ArgumentPart, link_parts
+from swarm.content.cid import LEAF_BYTES, raw_cid
+from swarm.content.manifest import ContentRef
+from swarm.content.serialization.codec import Encoded
 from swarm.errors import ApiError
 from swarm.model import Cid, JobId
+from swarm.wire import MAX_CONTENTS_PER_CALL
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -26,18 +28,18 @@ MAX_REMEMBERED_PARTS: Final = 10_000
 #: A request may have 4 MiB, which must leave room for the CIDs.
 MAX_REQUEST_BYTES: Final = 4_100_000
 
-#: The CID and the content of arguments that fit in one block.
-Block = tuple[Cid, bytes]
+#: The blocks of one call's arguments that are uploaded with its batch.
+Blocks = dict[Cid, bytes]
 
 
 @attrs.define
 class _Part:
     lock: threading.Lock = attrs.field(factory=threading.Lock)
-    file: InputFile | None = None
+    content: ContentRef | None = None
 
 
 class ArgumentUploader:
-    """The uploader for one job. It is thread-safe."""
+    """The uploader for one job, on a root of 0.4.0 or later. It is thread-safe."""
 
     def __init__(self, client: Client, job: JobId) -> None:
         self._client: Final = client
@@ -45,54 +47,80 @@ class ArgumentUploader:
         self._lock: Final = threading.Lock()
         #: By the digest of their content, so that an object that has changed is sent again.
         self._parts: Final[LRUCache[bytes, _Part]] = LRUCache(MAX_REMEMBERED_PARTS)
-        self._accepts_batches = True
 
-    def upload_part(self, content: memoryview) -> InputFile | None:
+    def split(self, arguments: Encoded, blocks: Blocks) -> tuple[ContentRef, tuple[ArgumentPart, ...]]:
+        """Upload the large or repeated parts of arguments, and add the rest to ``blocks``.
+
+        Returns:
+            The whole arguments, and their parts if there are several.
+        """
+        data = arguments.data
+        parts = []
+        offset = 0
+        for start, end in arguments.parts:
+            if (content := self._upload_part(memoryview(data)[start:end])) is not None:
+                if offset < start:
+                    parts.append(self._add_rest(data[offset:start], blocks))
+                parts.append(ArgumentPart(content, is_cached=True))
+                offset = end
+        if offset < len(data):
+            parts.append(self._add_rest(data[offset:], blocks))
+        whole, nodes = link_parts(parts)
+        blocks.update(nodes)
+        return whole, tuple(parts) if nodes else ()
+
+    def _add_rest(self, data: bytes, blocks: Blocks) -> ArgumentPart:
+        if _measure(blocks) + len(data) > LEAF_BYTES:
+            return ArgumentPart(self._client.upload_input(self._job, data), is_cached=True)
+        cid = raw_cid(data)
+        blocks[cid] = data
+        return ArgumentPart(ContentRef(cid, len(data)))
+
+    def _upload_part(self, data: memoryview) -> ContentRef | None:
         """Return the input that holds a part of a call's arguments, or None if the part is small and new."""
-        digest = hashlib.sha256(content).digest()
+        digest = hashlib.sha256(data).digest()
         with self._lock:
             is_new = digest not in self._parts
             part = self._parts.setdefault(digest, _Part())
-        if is_new and len(content) < LEAF_BYTES:
+        if is_new and len(data) < LEAF_BYTES:
             return None
         with part.lock:
-            if part.file is None:
-                ref = self._client.upload_input(self._job, bytes(content))
-                part.file = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name=PART_NAME)
-            return part.file
+            if part.content is None:
+                part.content = self._client.upload_input(self._job, bytes(data))
+            return part.content
 
-    def upload_batch(self, blocks: Mapping[int, Block]) -> dict[int, ApiError]:
+    def upload_batch(self, batch: Mapping[int, Blocks]) -> dict[int, ApiError]:
         """Upload the arguments of calls, by their numbers, and return the errors of those that the root rejects."""
-        return {number: error for group in _group_blocks(blocks) for number, error in self._upload_group(group).items()}
+        return self._upload_groups(_group_calls(batch))
 
-    def _upload_group(self, group: Mapping[int, Block]) -> dict[int, ApiError]:
-        if self._accepts_batches:
+    def _upload_groups(self, groups: Iterable[Mapping[int, Blocks]]) -> dict[int, ApiError]:
+        errors: dict[int, ApiError] = {}
+        for group in groups:
+            inputs = {cid: data for blocks in group.values() for cid, data in blocks.items()}
             try:
-                self._client.upload_small_inputs(self._job, dict(group.values()))
-            except ApiError as exc:  # the root may be older than 0.4.0, or have room for only some
-                if exc.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the client has retried already
-                    return dict.fromkeys(group, exc)
-                self._accepts_batches = exc.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
-            else:
-                return {}
-        errors = {}
-        for number, (_, data) in group.items():
-            try:
-                self._client.upload_input(self._job, data)
+                self._client.upload_small_inputs(self._job, inputs)
             except ApiError as exc:
-                errors[number] = exc
+                if len(group) == 1 or exc.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the client has retried already
+                    errors |= dict.fromkeys(group, exc)
+                else:  # the root may have room for some
+                    errors |= self._upload_groups({number: blocks} for number, blocks in group.items())
         return errors
 
 
-def _group_blocks(blocks: Mapping[int, Block]) -> Iterator[dict[int, Block]]:
-    group: dict[int, Block] = {}
-    size_bytes = 0
-    for number, (cid, data) in blocks.items():
-        if size_bytes + len(data) > MAX_REQUEST_BYTES:
+def _measure(blocks: Blocks) -> int:
+    return sum(map(len, blocks.values()))
+
+
+def _group_calls(batch: Mapping[int, Blocks]) -> Iterator[dict[int, Blocks]]:
+    group: dict[int, Blocks] = {}
+    size_bytes = count = 0
+    for number, blocks in batch.items():
+        if size_bytes + _measure(blocks) > MAX_REQUEST_BYTES or count + len(blocks) > MAX_CONTENTS_PER_CALL:
             yield group
             group = {}
-            size_bytes = 0
-        group[number] = cid, data
-        size_bytes += len(data)
+            size_bytes = count = 0
+        group[number] = blocks
+        size_bytes += _measure(blocks)
+        count += len(blocks)
     if group:
         yield group

@@ -208,8 +208,8 @@ class TaskBody(Response, frozen=True):
     is_isolated: bool = False
     #: The call may be spot-checked, and the root ignores the bits of NaNs. A root before 0.4.0 compares them.
     ignores_nan_bits: bool = False
-    #: The content of a call's uploaded arguments, if it is small. Otherwise, the worker downloads it.
-    arguments: bytes | None = None
+    #: The small blocks of a call's uploaded arguments, by CID. The worker downloads the others.
+    arguments: dict[str, bytes] = {}
     #: The requester of a call without code, which the worker shows to its owner.
     requester: str | None = None
     #: The reward of a call. A root before 0.4.0 omits it.

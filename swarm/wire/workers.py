@@ -112,6 +112,8 @@ class KindSupport(Response, frozen=True):
     cores: tuple[int, ...] = ()
     #: Each of the workers as ``ADDRESS/INSTANCE``, if the kind is that of sent code and you may send that.
     instances: tuple[str, ...] = ()
+    #: The root accepts several small inputs in one request, and arguments that consist of other inputs.
+    accepts_parts: bool = False
 
 
 DUPLICATE_IDENTITY: Final = Stall(

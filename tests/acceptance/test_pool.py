@@ -229,19 +229,6 @@ def test_one_thread_follows_futures_whose_callbacks_wait_for_each_other(client, 
     assert threads.count("pool_collect") == 1
 
 
-def test_calls_are_sent_whole_once_no_worker_reads_parts(client, pool, monkeypatch):
-    monkeypatch.setattr("swarm.pool.tasks.PARTS_LABEL", "only-on-a-worker-that-has-left")
-    monkeypatch.setattr("swarm.pool.tasks.TaskBuilder._all_read_parts", lambda *_: True)
-    values = [random.Random(0).randbytes(size_bytes) for size_bytes in (1_200_000, 20_000, 20_000, 20_000)]
-    futures = [pool.submit(tasks.echo, value, n) for n, value in enumerate(values)]
-    expected = [[[value, n], {}] for n, value in enumerate(values)]
-
-    assert [*map(result, futures)] == expected
-    assert client.job(pool.job).total == 7
-    assert not any(client.task(future.id).spec.get("files") for future in futures)
-    assert [*map(result, pool.attach(pool.job))] == expected
-
-
 def test_result_of_equal_blocks_is_archived(client, tmp_path):
     with swarm.Pool(client=client) as pool:
         pool.submit(tasks.wait_for, str(tmp_path), bytes(12_000_000))

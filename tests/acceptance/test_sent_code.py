@@ -139,13 +139,7 @@ def test_repeated_argument_is_sent_again_once_it_has_changed(lab, pool, function
         futures.append(pool.submit(functions.take, data, 3))
         assert list(map(result, futures)) == [0, 1, 2, 3, 255]
     client = lab.connect()
-    assert len({client.task(future.id).spec["files"][0]["cid"] for future in futures}) == 2
-
-
-def test_arguments_are_sent_whole_once_no_worker_reads_parts(pool, functions, monkeypatch):
-    monkeypatch.setattr("swarm.pool.tasks.PARTS_LABEL", "only-on-a-worker-that-has-left")
-    monkeypatch.setattr("swarm.pool.tasks.TaskBuilder._all_read_parts", lambda *_: True)
-    assert result(pool.submit(functions.take, bytearray(range(100)) * 12_000, 3)) == 3
+    assert len({client.task(future.id).spec["parts"][1]["content"]["cid"] for future in futures}) == 2
 
 
 def test_an_edited_helper_takes_effect_in_the_next_run(lab, tmp_path):

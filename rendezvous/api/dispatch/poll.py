@@ -373,7 +373,7 @@ def _remove_arguments(response: PollResponse) -> PollResponse:
     if not any(grant.task.arguments for grant in response.grants):
         return response
     replace = msgspec.structs.replace
-    grants = tuple(replace(grant, task=replace(grant.task, arguments=None)) for grant in response.grants)
+    grants = tuple(replace(grant, task=replace(grant.task, arguments={})) for grant in response.grants)
     return replace(response, grants=grants)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Final
 
+import msgspec
 import orjson
 from msgspec.structs import replace
 
@@ -23,11 +24,11 @@ from rendezvous.policy.families import CALL, choose_rules
 from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
 from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, compute_digest
-from swarm.content.calls import name_function
+from swarm.content.calls import Call, name_function
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, Submission
+from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, Submission, TaskBody
 
 __all__: list[str] = []
 
@@ -75,20 +76,22 @@ class CallFamily(PluginFamily):
         """Attach small uploaded arguments, which saves the worker a request for each."""
         if services.inputs is None or any(grant.again for grant in granted):  # the link may have been too slow
             return granted
-        wanted: dict[JobId, dict[int, ContentRef]] = defaultdict(dict)
+        wanted: dict[JobId, list[tuple[int, ContentRef]]] = defaultdict(list)
         free_bytes = min(max(MIN_BUDGET_BYTES, BUDGET_BYTES_PER_GRANT * len(granted)), MAX_BUDGET_BYTES)
         for index, grant in enumerate(granted):
-            match grant.task.spec.get("arguments"):
-                case {"cid": str(cid), "size_bytes": int(size)} if 0 < size <= min(MAX_ATTACHED_BYTES, free_bytes):
-                    wanted[grant.task.job][index] = ContentRef(cid, size)
-                    free_bytes -= size
+            for ref in _list_uncached(grant.task):
+                if 0 < ref.size_bytes <= min(MAX_ATTACHED_BYTES, free_bytes):
+                    wanted[grant.task.job].append((index, ref))
+                    free_bytes -= ref.size_bytes + len(ref.cid)
         prepared = list(granted)
         with suppress(SwarmError, OSError):  # the worker's own request reports an outage
             for job, refs in wanted.items():
-                found = await services.inputs.read_small(job, [ref.cid for ref in refs.values()], MAX_ATTACHED_BYTES)
-                for index, ref in refs.items():
+                found = await services.inputs.read_small(job, [ref.cid for _, ref in refs], MAX_ATTACHED_BYTES)
+                for index, ref in refs:
                     if (data := found.get(ref.cid)) and len(data) == ref.size_bytes:
-                        prepared[index] = replace(granted[index], task=replace(granted[index].task, arguments=data))
+                        task = prepared[index].task
+                        task = replace(task, arguments=task.arguments | {ref.cid: data})
+                        prepared[index] = replace(granted[index], task=task)
         return prepared
 
 
@@ -139,6 +142,17 @@ class CallSampler:
         async with self._digest_slots:
             digest = await compute_digest(self._store, item)
         return UNREADABLE if digest is None else replace(item, call_digest=digest)
+
+
+def _list_uncached(task: TaskBody) -> list[ContentRef]:
+    """Return the uploaded parts of a call's arguments that a worker does not keep."""
+    if isinstance(task.spec.get("arguments"), str):
+        return []
+    try:
+        call = msgspec.convert(task.spec, Call)
+    except msgspec.ValidationError:  # the worker reports it
+        return []
+    return [part.content for part in call.list_parts() if not part.is_cached]
 
 
 def _read_facts(saved_hello: str | None) -> WorkerFacts:

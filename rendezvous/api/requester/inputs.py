@@ -6,7 +6,7 @@ from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import job_not_found
 from swarm.content.car import read_car
-from swarm.content.cid import LEAF_BYTES, is_raw, parse_cid
+from swarm.content.cid import LEAF_BYTES, parse_cid
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL
@@ -28,16 +28,17 @@ async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
 
 
 async def upload_small_inputs(server: ApiServer, call: Call) -> Empty | Refusal:
-    """Upload several inputs of up to 1 MiB to a job.
+    """Upload several inputs of one block each to a job.
 
-    The body is a CAR file with up to 1,000 raw blocks, each of which is one input. Either all are accepted, or none.
+    The body is a CAR file with up to 1,000 blocks, each of which is one input. A node may link only to other inputs
+    of the job. Either all are accepted, or none.
     """
     owner = await _find_owner(server, call)
     if isinstance(owner, Refusal):
         return owner
     blocks = read_car(call.raw)
-    if len(blocks) > MAX_CONTENTS_PER_CALL or not all(is_raw(cid) for cid, _ in blocks):
-        return Refusal(RefusalCode.BAD_REQUEST, f"expected at most {MAX_CONTENTS_PER_CALL} blocks, all of them raw")
+    if len(blocks) > MAX_CONTENTS_PER_CALL:
+        return Refusal(RefusalCode.BAD_REQUEST, f"expected at most {MAX_CONTENTS_PER_CALL} blocks")
     return await server.inputs.add(call.path("id"), owner, None, blocks) or Empty()
 
 

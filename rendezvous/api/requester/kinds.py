@@ -48,4 +48,5 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
         has_templates=kind == "crawl-page",
         cores=tuple(sorted(cores, reverse=True)),
         instances=tuple(f"{worker.ref.address}/{worker.ref.instance}" for worker in named),
+        accepts_parts=True,
     )

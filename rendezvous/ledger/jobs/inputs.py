@@ -21,6 +21,7 @@ from rendezvous.ledger.state.storage_limits import add_usage, find_limit
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.content.calls import Call
+from swarm.content.manifest import ContentRef
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
 
 __all__: list[str] = []
@@ -143,10 +144,14 @@ class InputReader(Reader):
         held = self._find_held(worker, task, now)
         if isinstance(held, Refusal):
             return held
-        if held.call is None or input_cid not in {ref.cid for ref in held.call.inputs}:
+        parts = [] if held.call is None else _list_parts(held.call, input_cid)
+        if not parts:
             return Refusal(RefusalCode.NOT_FOUND, f"{input_cid} is not an input of task {task}")
-        sql = "SELECT cid, stored FROM input_blocks WHERE job = :job AND input = :input AND cid IN (:input, :cid)"
-        stored = dict(self._database.rows(sql, job=held.job, input=input_cid, cid=cid))
+        sql = """
+            SELECT cid, stored FROM input_blocks
+            WHERE job = :job AND input IN (SELECT value FROM json_each(:parts)) AND cid IN (:input, :cid)
+        """
+        stored = dict(self._database.rows(sql, job=held.job, parts=parts, input=input_cid, cid=cid))
         if input_cid not in stored:
             return Refusal(RefusalCode.NOT_FOUND, f"the input {input_cid} was not uploaded to this task's job")
         if cid not in stored:
@@ -196,6 +201,13 @@ class InputReader(Reader):
             ORDER BY stored LIMIT :limit
         """
         yield from (row.stored for row in self._database.scan(sql, after=""))
+
+
+def _list_parts(call: Call, input_cid: Cid) -> list[Cid]:
+    """Return the inputs that hold the blocks of the given one, or none if the call does not need it."""
+    if isinstance(call.arguments, ContentRef) and call.arguments.cid == input_cid:
+        return [input_cid, *(part.content.cid for part in call.parts)]
+    return [ref.cid for ref in call.inputs if ref.cid == input_cid]
 
 
 def _read_call(body: str) -> Call | None:

@@ -8,7 +8,6 @@ from pathlib import Path, PurePath
 from typing import Any, Final
 
 import attrs
-import msgspec
 import orjson
 
 from swarm.content.call_values import (
@@ -28,8 +27,6 @@ from swarm.errors import MalformedInput, UnsupportedValue
 
 __all__: list[str] = []
 
-#: It precedes a MessagePack list of bytes and input files, whose concatenation is a binary record.
-_PIECES_MARKER: Final = b"\xc0"
 _UPGRADE_HINT: Final = "the root or the caller is too old for this value; upgrade it"
 
 
@@ -60,22 +57,6 @@ class Encoded:
     has_changed_tuples: bool = False
     #: The start and end of each large part of the data that other calls may have too.
     parts: tuple[tuple[int, int], ...] = ()
-
-    def extract_parts(self, upload: Callable[[memoryview], InputFile | None]) -> Encoded | None:
-        """Return arguments that refer to the parts for which ``upload`` returns a file, if there are any."""
-        data = memoryview(self.data)
-        pieces: list[memoryview | InputFile] = []
-        inputs = dict.fromkeys(self.inputs)
-        offset = 0
-        for start, end in self.parts:
-            if (file := upload(data[start:end])) is not None:
-                pieces += data[offset:start], file
-                inputs[file] = None
-                offset = end
-        if not pieces:
-            return None
-        listed = _PIECES_MARKER + msgspec.msgpack.encode([*pieces, data[offset:]])
-        return attrs.evolve(self, data=listed, inputs=tuple(inputs), parts=())
 
 
 @attrs.frozen(kw_only=True)
@@ -133,8 +114,6 @@ class Codec:
                 raise MalformedInput("they refer to a file that the task does not list") from None
 
         with translate_errors():
-            if data[:1] == _PIECES_MARKER:
-                data = join_pieces(data, lambda file: locate_listed(file).read_bytes())
             if data[:1] == MARKER:
                 decoder = Decoder(self.classes, locate=locate_listed, check_path=check_path)
                 *values, keywords = decoder.decode(data, ARGUMENTS_TAG)
@@ -227,15 +206,6 @@ class Codec:
             has_changed_tuples=encoder.has_changed_tuples,
             parts=encoder.list_parts() if len(data) > MAX_INLINE_BYTES else (),
         )
-
-
-def join_pieces(data: bytes, read: Callable[[InputFile], bytes]) -> bytes:
-    """Reverse ``Encoded.extract_parts``."""
-    pieces = msgspec.msgpack.decode(data[1:], type=list[bytes | InputFile])
-    files = [piece for piece in pieces if isinstance(piece, InputFile)]
-    if sum(file.size_bytes for file in files) > MAX_VALUE_BYTES or any(file.is_directory for file in files):
-        raise MalformedInput("their parts are too large, or are not files")
-    return b"".join(piece if isinstance(piece, bytes) else read(piece) for piece in pieces)
 
 
 def _split_arguments(values: list[Any], keywords: Sequence[str]) -> tuple[list[Any], dict[str, Any]]:

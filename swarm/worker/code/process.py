@@ -118,7 +118,7 @@ class GuestProcess(ChildProcess):
 
     async def share(self, request: Request) -> Request:
         """Link a call's inputs into the child's directory, in place of those of the last call."""
-        paths = {path for _, path in request.files} | set(filter(None, [request.arguments_path]))
+        paths = {path for _, path in (*request.files, *request.parts)}
         links = {path: _name_link(path) for path in paths}
         if paths or self._inputs:
             async with self._linking:
@@ -129,7 +129,7 @@ class GuestProcess(ChildProcess):
 
         return msgspec.structs.replace(
             request,
-            arguments_path=request.arguments_path and get_inner(request.arguments_path),
+            parts=tuple((offset, get_inner(path)) for offset, path in request.parts),
             files=tuple((file, get_inner(path)) for file, path in request.files),
         )
 

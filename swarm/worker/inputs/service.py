@@ -96,7 +96,7 @@ class Inputs:
 
     async def read(self, task: TaskBody, ref: ContentRef) -> bytes:
         """Return an input that is one raw block. It may have come with the grant."""
-        block = task.arguments
+        block = task.arguments.get(ref.cid)
         if block is None or raw_cid(block) != ref.cid:
             try:
                 block = await RootSource(self._api, task.id, ref, self._requests).fetch_block(ref.cid)

@@ -22,7 +22,8 @@ import swarm
 from swarm.api.submissions import chunks
 from swarm.client import Receipt, Result
 from swarm.content.call_values import InputFile
-from swarm.content.calls import MAX_INLINE_BYTES, PARTS_LABEL
+from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
 from swarm.errors import ApiError, ApiUnreachable, ClosedError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.functions.definitions import get_definition
@@ -62,12 +63,11 @@ class FakeClient:
         self.explanation = {"status": "active"}
         self.stalls = ()
         self.counts = {}
-        self.support = KindSupport(workers=1, outdated=0)
+        self.support = KindSupport(workers=1, outdated=0, accepts_parts=True)
         self.tasks = []
         self.uploads = []
         self.inputs_per_request = []
         self.batch_error = None
-        self.workers_for_parts = 0
         self.upload_permits = threading.Semaphore(0)
 
     def open_job(self, name, **options):
@@ -82,14 +82,12 @@ class FakeClient:
     def account(self):
         return types.SimpleNamespace(owner="alice")
 
-    def kind_support(self, kind, labels=(), version=None, trusted=False):
-        if PARTS_LABEL in labels:
-            return KindSupport(workers=self.workers_for_parts, outdated=0)
+    def kind_support(self, kind, labels=(), trusted=False):
         return self.support
 
     def upload_small_inputs(self, job, inputs):
         self.inputs_per_request.append(len(inputs))
-        if self.batch_error is not None:
+        if self.batch_error is not None and len(inputs) > 1:
             raise self.batch_error
         for data in inputs.values():
             self.upload_input(job, data)
@@ -99,7 +97,7 @@ class FakeClient:
             raise ApiError("storage_limit_exceeded", "no room", status=409)
         self.uploads.append(data)
         self.upload_permits.acquire()
-        return ContentRef("bafkqaaa", len(data))
+        return ContentRef(raw_cid(data), len(data))
 
     def submit(self, tasks, job):
         self.tasks += tasks
@@ -541,27 +539,26 @@ def submit_as_one_batch(pool, client, values):
 
 @pytest.mark.parametrize(("size_bytes", "requests"), [(20_000, [6]), (1_000_000, [4, 2])])
 def test_arguments_of_a_batch_are_uploaded_together(pool, client, size_bytes, requests):
-    client.workers_for_parts = 1
     submit_as_one_batch(pool, client, [bytes([number]) * size_bytes for number in range(6)])
     assert client.inputs_per_request == requests
     assert not any(task.requires.labels for task in client.tasks)
 
 
-@pytest.mark.parametrize("status", [404, 409])
-def test_arguments_are_uploaded_separately_if_the_root_rejects_them_together(pool, client, status):
-    client.batch_error = ApiError("rejected", "the root is old or full", status=status)
+def test_arguments_are_uploaded_separately_if_the_root_rejects_them_together(pool, client):
+    client.batch_error = ApiError("rejected", "the root is full", status=409)
     futures, sent = submit_as_one_batch(pool, client, [text * 20_000 for text in ("a", "too much", "b")])
     assert (sent, len(client.uploads)) == ([1, 3], 2)
     assert futures[1].exception(TEST_TIMEOUT_S).code == "storage_limit_exceeded"
 
 
-@pytest.mark.parametrize(("size_bytes", "workers", "uploads"), [(2_000_000, 1, 1), (20_000, 1, 2), (2_000_000, 2, 5)])
-def test_repeated_argument_is_shared_unless_a_worker_is_too_old(pool, client, size_bytes, workers, uploads):
-    client.support = KindSupport(workers=workers, outdated=0)
-    client.workers_for_parts = 1
+@pytest.mark.parametrize(
+    ("size_bytes", "is_root_new", "uploads"), [(2_000_000, True, 1), (20_000, True, 2), (2_000_000, False, 5)]
+)
+def test_repeated_argument_is_shared_unless_the_root_is_too_old(pool, client, size_bytes, is_root_new, uploads):
+    client.support = KindSupport(workers=1, outdated=0, accepts_parts=is_root_new)
     submit_as_one_batch(pool, client, [[bytes(size_bytes), number] for number in range(5)])
     assert sum(len(data) >= size_bytes for data in client.uploads) == uploads
-    assert (PARTS_LABEL in client.tasks[-1].requires.labels) is (workers == 1)
+    assert not client.tasks[-1].requires.labels
 
 
 def test_upload_blocks_neither_a_timeout_nor_an_event_loop(pool, client):

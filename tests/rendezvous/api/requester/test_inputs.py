@@ -20,7 +20,7 @@ from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
 from swarm.client import Client
 from swarm.content.call_values import InputFile
-from swarm.content.calls import PARTS_LABEL, Call
+from swarm.content.calls import PARTS_LABEL, ArgumentPart, Call, link_parts
 from swarm.content.car import encode_car
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -29,6 +29,7 @@ from swarm.executors.base import Execution, Tools
 from swarm.protocol.inputs import MAX_INPUT_BYTES, Permit, is_valid_permit
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import Hello, NewTask, TaskBody
+from swarm.worker.inputs.blocks import list_leaves
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, running_api
 from tests.rendezvous.test_tasks_without_urls import run_with_worker
@@ -121,7 +122,7 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
         for task, cid in zip(tasks, blocks, strict=True):
             reply = await worker.get(f"/v1/tasks/{task.id}/inputs/{cid}/blocks/{cid}")
             assert (reply.body == blocks[cid]) is (caller is carol)
-        return [task.arguments for task in tasks if task.arguments]
+        return [block for task in tasks for block in task.arguments.values()]
 
     async with running_api(tmp_path, ledger=database) as api:
         carol, dave = await api.requester("carol"), await api.requester("dave")
@@ -140,6 +141,29 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
             assert await list_attached(carol, job, PARTS_LABEL) == values[:2]
         assert await list_attached(carol, job) == []
         assert await list_attached(dave, await open_job(dave), PARTS_LABEL) == []
+
+
+async def test_arguments_in_parts_are_one_file_for_an_older_worker(tmp_path: Path, database) -> None:
+    head = b"the other arguments"
+    parts = (ArgumentPart(ContentRef(raw_cid(head), len(head))), ArgumentPart(REF, is_cached=True))
+    whole, nodes = link_parts(parts)
+    body = b"".join(encode_car([(raw_cid(head), head), *nodes.items()]))
+    call = Call(function="m.f", number=0, arguments=whole, parts=parts)
+    async with running_api(tmp_path, ledger=database) as api:
+        carol, alice = await api.requester("carol"), await api.worker("alice")
+        await api.server.ledger.call(SetStorageLimit(owner="carol", limit_bytes=len(DATA) + 1_000))
+        job = await open_job(carol)
+        assert (await carol.post(f"/v1/jobs/{job}/small-inputs", body)).code == "bad_request"
+        await upload(carol, job, DATA)
+        assert (await carol.post(f"/v1/jobs/{job}/small-inputs", body)).status == 200
+        await submit(carol, job, NewTask(kind="fn.m.f", spec=msgspec.to_builtins(call)))
+        hello = msgspec.structs.replace(msgspec.convert(HELLO, Hello), kinds={"fn.m.f": "1"})
+        (grant,) = (await alice.post("/v1/turns", alice.build_poll(want=1, hello=hello))).data["grants"]
+
+        async def fetch(cid):
+            return (await alice.get(f"/v1/tasks/{grant['task']['id']}/inputs/{whole.cid}/blocks/{cid}")).body
+
+        assert b"".join([await fetch(cid) for cid in await list_leaves(whole, fetch)]) == head + DATA
 
 
 async def test_knowing_the_cids_of_an_input_does_not_reveal_it(tmp_path: Path) -> None:
