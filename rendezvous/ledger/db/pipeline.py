@@ -90,7 +90,7 @@ class Pipeline:
             self._pgconn.send_query_params(text.encode(), None)
         else:
             query, names = _number_parameters(text)
-            encoded = [_encode_value(values[name]) for name in names] if values else ()
+            encoded = [_encode_parameter(text, name, values[name]) for name in names] if values else ()
             types = tuple([oid for _, oid in encoded])
             name = self._prepared.get((text, types))
             if name is None:
@@ -180,6 +180,12 @@ def _number_parameters(text: str) -> tuple[bytes, Sequence[str]]:
     """Convert ``%(name)s`` parameters to ``$n``. Return the query and the parameter names in order."""
     names = list(dict.fromkeys(_PARAMETER.findall(text)))
     return _PARAMETER.sub(lambda match: f"${names.index(match[1]) + 1}", text).replace("%%", "%").encode(), names
+
+
+def _encode_parameter(text: str, name: str, value: Any) -> tuple[bytes | None, int]:
+    if value == [] and text.count(f"%({name})s") == text.count(f"ANY(%({name})s)"):
+        return b"{}", 0  # only the column shows the type of its items
+    return _encode_value(value)
 
 
 def _encode_value(value: Any) -> tuple[bytes | None, int]:
