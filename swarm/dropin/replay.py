@@ -31,7 +31,10 @@ __all__: list[str] = []
 
 _POLL_S: Final = 0.5
 _CACHED_RESULTS: Final = 16
-_LOCAL_NOTICE: Final = "Reusing local results. Only files that calls used through Python were checked."
+_LOCAL_NOTICE: Final = (
+    "Reusing local results. Files that only C libraries or other programs open are\n"
+    "not checked for changes, unless --files names them."
+)
 
 
 class _EarlierJobs:

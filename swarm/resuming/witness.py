@@ -1,6 +1,6 @@
 """The record of what calls read, write and print on the local swarm, where they use the program's machine directly.
 
-Only what goes through Python is seen, and the files that a call's arguments name.
+Only what goes through Python is seen, and the files that a call's arguments or its commands name.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ import hashlib
 import importlib.util
 import math
 import os
+import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
 from swarm.content.layout import find_root
@@ -36,7 +37,9 @@ _MAX_OUTPUT_BYTES: Final = 16_000_000
 #: The versions of Python and its packages are compared instead.
 _LIBRARY_NAMES: Final = ("/site-packages", "/dist-packages", os.path.dirname(os.__file__), "<frozen")
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
-_EVENTS: Final = frozenset(
+_WORD: Final = re.compile(r"""'([^']+)'|"([^"]+)"|([^\s'"=<>|;&()]+)""")
+_COMMAND_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"})
+_EVENTS: Final = _COMMAND_EVENTS.union(
     {"open", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "sqlite3.connect", "tempfile.mkdtemp"}
 )
 
@@ -56,6 +59,8 @@ class Witness:
         self._output_bytes = 0
         #: The directories that the current call has made for itself.
         self._temporary: list[str] = []
+        #: The paths that the current call's commands may name.
+        self._named: list[str] = []
         sys.addaudithook(self._audit)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
         replace_everywhere([Wrapper(os.stat, self._note_status, self._note_status)])
@@ -82,11 +87,12 @@ class Witness:
     def watch_call(self, index: int, arguments: object) -> Iterator[None]:
         self._index = index
         self._temporary = []
+        self._named = []
         try:
             yield
         finally:
             self._index = None
-            for path in filter(os.path.isfile, iter_paths(arguments)):
+            for path in filter(os.path.isfile, (*iter_paths(arguments), *self._named)):
                 self._note_path("file", path)
 
     def _write(self, name: str, write: Callable[[str], int], text: str) -> int:
@@ -110,6 +116,8 @@ class Witness:
     def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "tempfile.mkdtemp":
             self._temporary.append(os.path.abspath(os.fsdecode(args[0])))
+        elif event in _COMMAND_EVENTS:
+            self._named += _list_words(args[1], args[2]) if event == "subprocess.Popen" else _list_words(args, None)
         elif event in ("os.listdir", "os.scandir"):
             self._note_path("directory", args[0] or os.curdir)
         elif event == "open" and not args[2] & os.O_ACCMODE:
@@ -186,6 +194,14 @@ def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
     except (KeyError, OSError):
         return ABSENT
     return Identity(0, digest=hashlib.sha256(value).digest())
+
+
+def _list_words(command: Iterable[Any], directory: Any) -> list[str]:
+    """Return a command's arguments as paths, and also their words, which a shell or an option may separate."""
+    words = []
+    for argument in map(os.fsdecode, command):
+        words += argument, *map("".join, _WORD.findall(argument))
+    return [os.path.abspath(os.path.join(os.fsdecode(directory or ""), word)) for word in words]
 
 
 def _matters(path: str) -> bool:

@@ -138,13 +138,14 @@ read(pathlib.Path("cached"))
 MAPPED = numpy.memmap("mapped", mode="r")
 def combine(bound, kind):
     with tempfile.TemporaryDirectory() as directory:
-        os.system(f"cp {bound} {directory}/copy")
-        copy = pathlib.Path(directory, "copy").read_text()
+        os.system(f"cat 'in command' >{directory}/copy")
+        copy = pathlib.Path(directory, "copy").read_text() + os.popen(f"cat {bound}*").read()
     return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
 print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
 """
-    write_files(caller.home, dict.fromkeys(("cached", "mapped", "bound"), "0"))
-    edits = {"first": "000", "other": "000", "cached": "100", "mapped": "110", "bound": "111", "new": "True"}
+    write_files(caller.home, dict.fromkeys(("cached", "mapped", "in command", "bound"), "0"))
+    edits = {"first": "0000", "other": "0000", "cached": "1000", "mapped": "1100", "in command": "1110"}
+    edits |= {"bound": "1111", "new": "True"}
     for name, expected in edits.items():
         write_files(caller.home, {name: "1"})
         done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
