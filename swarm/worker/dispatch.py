@@ -43,6 +43,8 @@ DEFERRED_RESET_S: Final = 60.0
 #: that fixed slots lose.
 LINGER_SHARE: Final = 0.05
 MAX_LINGER_S: Final = 0.1
+#: While a process has no call, a result waits only for the calls that started together with its own.
+MAX_IDLE_LINGER_S: Final = 0.01
 #: A batch is uploaded this long before a delayed poll is due, so that the poll can report it.
 UPLOAD_LEAD_S: Final = 0.02
 
@@ -288,7 +290,10 @@ class Dispatch:
     def _batch_wait_s(self, ran_s: float) -> float:
         if self._machine.is_running_low:
             return 0.0
-        return max(self._machine.batch_wait_s(self._clock()) - UPLOAD_LEAD_S, min(ran_s * LINGER_SHARE, MAX_LINGER_S))
+        linger_s = min(ran_s * LINGER_SHARE, MAX_LINGER_S)
+        if self._machine.working < self._machine.concurrency.processes:
+            linger_s = min(linger_s, MAX_IDLE_LINGER_S)
+        return max(self._machine.batch_wait_s(self._clock()) - UPLOAD_LEAD_S, linger_s)
 
     def _report(self, report: Done | Failed) -> bool:
         queued = self._machine.report(report, self._clock())
