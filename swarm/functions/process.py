@@ -25,7 +25,7 @@ from swarm.process.frames import LENGTHS, encode_frame
 
 __all__: list[str] = []
 
-RECEIVE_BYTES: Final = 256 * 1024
+RECEIVE_BYTES: Final = 1024 * 1024
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024
 
@@ -79,6 +79,8 @@ class ChildProcess:
             self._socket, connection = socket.socketpair()
             own_ends.enter_context(self._socket)
             child_ends.enter_context(connection)
+            for end in (self._socket, connection):
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, RECEIVE_BYTES)
             lifeline, write_end = os.pipe()
             own_ends.callback(os.close, write_end)
             child_ends.callback(os.close, lifeline)

@@ -19,11 +19,13 @@ UNUSED: Final = ("rich", "pygments", "cffi", "twisted")
 KECCAK_BACKEND: Final = "eth_hash.backends.pycryptodome"
 #: Net allocations between collections. At the default of 700, a page's objects are scanned repeatedly while in flight.
 _GC_THRESHOLD: Final = 20_000
+#: Once it has freed a block of this size, glibc reuses the memory of smaller ones instead of faulting in new pages.
+_REUSED_BYTES: Final = 16 * 1024 * 1024
 _is_own_process = False
 
 
 def configure_process() -> None:
-    """Check the operating system, escape control characters in the output, and tune the garbage collector.
+    """Check the operating system, escape control characters in the output, and tune memory management.
 
     Only console scripts call this: a library must leave its host's settings alone.
     """
@@ -33,6 +35,7 @@ def configure_process() -> None:
     _is_own_process = True
     escape_standard_streams()
     gc.set_threshold(_GC_THRESHOLD)
+    bytes(_REUSED_BYTES)
     atexit.register(gc.freeze)  # skips the interpreter's final collections
 
 

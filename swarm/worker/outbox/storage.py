@@ -1,6 +1,6 @@
 """The content that executions produce, compressed once and pinned by fence until its outcome is in the journal.
 
-Content that fits in one block is buffered in memory, and then saved in the journal with its outcome. Larger content
+Content that is one small block is buffered in memory, and then saved in the journal with its outcome. Larger content
 goes to the block store, as does everything while the buffer is full. The block store also holds copies of uploaded
 results. When it is full, all unneeded blocks are evicted.
 """
@@ -29,6 +29,8 @@ log = structlog.get_logger()
 
 #: Content up to this size is hashed and compressed on the event loop, in about a millisecond.
 MAX_INLINE_BYTES: Final = 128 * 1024
+#: SQLite writes each page twice, so a larger frame costs less in the block store than in the journal.
+MAX_BUFFERED_FRAME_BYTES: Final = 256 * 1024
 #: Large content is stored in such pieces. Each costs two thread switches and a commit.
 PIECE_BYTES: Final = 4 * LEAF_BYTES
 #: A worker that keeps no copies evicts blocks each time it has written this much.
@@ -127,7 +129,8 @@ class Storage:
             is_small = len(data) <= MAX_INLINE_BYTES
             blocks = compress_file(data) if is_small else await trio.to_thread.run_sync(compress_file, data)
             root = blocks[-1]
-            if len(data) <= LEAF_BYTES and self._buffered_bytes + len(root.frame) <= self._buffer_limit():
+            room_bytes = min(MAX_BUFFERED_FRAME_BYTES, self._buffer_limit() - self._buffered_bytes)
+            if len(data) <= LEAF_BYTES and len(root.frame) <= room_bytes:
                 self._buffered.setdefault(fence, []).append(root)
                 self._buffered_bytes += len(root.frame)
             else:
