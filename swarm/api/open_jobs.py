@@ -119,28 +119,28 @@ class OpenJobCalls:
 
         return upload_input(self._connection, job, source)
 
-    def reuse_blocks(self, job: JobId, root: Cid, sizes: Mapping[Cid, int]) -> list[Cid]:
+    def _reuse_blocks(self, job: JobId, root: Cid, sizes: Mapping[Cid, int]) -> list[Cid]:
         """Begin an input whose leaves have these sizes, and return those that you have not uploaded before."""
         from swarm.api.inputs import reuse_blocks
 
         return reuse_blocks(self._connection, job, root, sizes)
 
-    def upload_blocks(self, job: JobId, root: Cid, blocks: Collection[tuple[Cid, bytes]]) -> None:
+    def _upload_blocks(self, job: JobId, root: Cid, blocks: Collection[tuple[Cid, bytes]]) -> None:
         """Upload up to 4 MB of an input's blocks. A node goes with or after the blocks that it links to."""
         from swarm.api.inputs import upload_blocks
 
         upload_blocks(self._connection, job, root, blocks)
 
-    def upload_small_inputs(self, job: JobId, inputs: Mapping[Cid, bytes]) -> None:
+    def _upload_small_inputs(self, job: JobId, inputs: Mapping[Cid, bytes]) -> None:
         """Upload inputs of one block each, by their CIDs, in one request of up to 4 MiB. It needs a root of 0.4.0."""
         body = b"".join(encode_car(inputs.items()))
         self._connection.send("POST", f"/v1/jobs/{job}/small-inputs", body=body, headers={"Content-Type": CAR_TYPE})
 
-    def take_live_output(self, job: JobId) -> LiveOutput:
+    def _take_live_output(self, job: JobId) -> LiveOutput:
         """Return what a drop-in's running calls have printed since the last call of this method."""
         return self._connection.call("POST", f"/v1/jobs/{job}/live-output", LiveOutput)
 
-    def read_output(self, task: TaskId, cid: Cid) -> bytes:
+    def _read_output(self, task: TaskId, cid: Cid) -> bytes:
         """Download and verify a block of the output of a drop-in's failed call."""
         parse_cid(cid)  # it comes from a worker
         block = self._connection.send("GET", f"/v1/tasks/{task}/output/{cid}")

@@ -50,7 +50,7 @@ class OutputRelay:
         with _lock:
             earlier = set(self._finished)
         try:
-            output = self.client.take_live_output(self._job)
+            output = self.client._take_live_output(self._job)
         except SwarmError:  # the results have all of the output
             return
         with _lock:
@@ -87,7 +87,7 @@ class OutputRelay:
         if relayed.content is not None:
             data = self.client.content(relayed.content.cid, max_bytes=MAX_ENCODED_BYTES)
         else:
-            data = relayed.inline + b"".join(self.client.read_output(result.task, cid) for cid in relayed.blocks)
+            data = relayed.inline + b"".join(self.client._read_output(result.task, cid) for cid in relayed.blocks)
         return decode_transcript(data) if data else None
 
 

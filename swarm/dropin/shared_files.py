@@ -210,7 +210,7 @@ class Returned:
     def _download(self, client: Client, task: TaskId, changes: Relayed) -> None:
         if changes.problem:
             raise SwarmError(changes.problem)
-        pieces: Iterator[bytes] = (client.read_output(task, cid) for cid in changes.blocks)
+        pieces: Iterator[bytes] = (client._read_output(task, cid) for cid in changes.blocks)
         if changes.content is not None:
             pieces = client.stream_content(changes.content.cid)
         self._archive.write(changes.inline)

@@ -99,7 +99,7 @@ class Snapshot:
             return client.upload_input(job, b"")
         root, nodes = link_leaves(leaves)
         sizes = {leaf.cid: leaf.size_bytes for leaf in leaves}
-        missing = set(client.reuse_blocks(job, root, sizes))
+        missing = set(client._reuse_blocks(job, root, sizes))
         total_bytes = sum(sizes[cid] for cid in missing)
         batch: list[tuple[Cid, bytes]] = []
         sent_bytes = 0
@@ -108,12 +108,12 @@ class Snapshot:
             batch.append((cid, block))
             done_bytes += len(block)
             if done_bytes - sent_bytes > _REQUEST_BYTES:
-                client.upload_blocks(job, root, batch)
+                client._upload_blocks(job, root, batch)
                 batch = []
                 sent_bytes = done_bytes
                 report("Sending", done_bytes, total_bytes)
         if batch or nodes:
-            client.upload_blocks(job, root, batch + nodes)
+            client._upload_blocks(job, root, batch + nodes)
         return ContentRef(root, sum(leaf.size_bytes for leaf in leaves))
 
     def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:

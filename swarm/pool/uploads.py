@@ -98,7 +98,7 @@ class ArgumentUploader:
         for group in groups:
             inputs = {cid: data for blocks in group.values() for cid, data in blocks.items()}
             try:
-                self._client.upload_small_inputs(self._job, inputs)
+                self._client._upload_small_inputs(self._job, inputs)
             except ApiError as exc:
                 if len(group) == 1 or exc.status == HTTPStatus.SERVICE_UNAVAILABLE:  # the client has retried already
                     errors |= dict.fromkeys(group, exc)

@@ -198,7 +198,7 @@ def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
 
 def _list_words(command: Iterable[Any], directory: Any) -> list[str]:
     """Return a command's arguments as paths, and also their words, which a shell or an option may separate."""
-    words = []
+    words: list[str] = []
     for argument in map(os.fsdecode, command):
         words += argument, *map("".join, _WORD.findall(argument))
     return [os.path.abspath(os.path.join(os.fsdecode(directory or ""), word)) for word in words]

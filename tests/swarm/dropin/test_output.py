@@ -30,7 +30,7 @@ class Root:
     def __init__(self, *pieces):
         self.pieces = list(pieces)
 
-    def take_live_output(self, job):
+    def _take_live_output(self, job):
         return LiveOutput({TASK: self.pieces})
 
 

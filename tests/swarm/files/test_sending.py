@@ -20,10 +20,10 @@ class Root:
     def __init__(self):
         self.blocks = {}
 
-    def reuse_blocks(self, _job, _root, sizes):
+    def _reuse_blocks(self, _job, _root, sizes):
         return [cid for cid in sizes if cid not in self.blocks]
 
-    def upload_blocks(self, _job, _root, blocks):
+    def _upload_blocks(self, _job, _root, blocks):
         self.blocks.update(blocks)
         self.received += b"".join(data for _, data in blocks)
 

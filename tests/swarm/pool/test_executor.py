@@ -85,7 +85,7 @@ class FakeClient:
     def kind_support(self, kind, labels=(), trusted=False):
         return self.support
 
-    def upload_small_inputs(self, job, inputs):
+    def _upload_small_inputs(self, job, inputs):
         self.inputs_per_request.append(len(inputs))
         if self.batch_error is not None and len(inputs) > 1:
             raise self.batch_error
