@@ -30,6 +30,9 @@ class TaskNaming:
     def name_new_task(self, task: NewTask) -> str:
         return name_any_task(task.kind, task.spec)
 
+    def name_failure(self, reason: str, detail: str | None) -> str:
+        return reason
+
     def describe_subject(self, task: TaskView) -> tuple[str, str]:
         """Return the label and the text of the line that says what a task works on."""
         return self.heading, self.name_task(task)
@@ -69,6 +72,9 @@ class _CallNaming(TaskNaming):
 
     def name_task(self, task: TaskView) -> str:
         return format_call(task.spec) or super().name_task(task)
+
+    def name_failure(self, reason: str, detail: str | None) -> str:
+        return read_error(reason, detail)[0]
 
     def identify_row(self, task: str, urls: Sequence[str], meta: Mapping[str, Any]) -> dict[str, Any]:
         number = read_call_number(urls, meta)

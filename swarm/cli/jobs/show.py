@@ -22,7 +22,7 @@ from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.manifest import decode_manifest
-from swarm.content.task_names import get_naming, is_call_task, name_task, read_error
+from swarm.content.task_names import TaskNaming, get_naming, is_call_task, name_task
 from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
@@ -206,7 +206,8 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     detail, frames = split_traceback(task.detail or "")
     pairs += [("reason", task.reason), ("detail", detail)]
     pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
-    subject = get_naming(task.urls, task.meta, task.kind).describe_subject(task)
+    naming = get_naming(task.urls, task.meta, task.kind)
+    subject = naming.describe_subject(task)
     names = _load_worker_names(client, [task])
     worker = task.assignee or task.worker
     if worker in names:
@@ -222,7 +223,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     print_pairs([*pairs, *_list_payments(task)])
     calls.print_output(task, client)
     click.echo()
-    rows = (_timeline_row(entry, names, is_call=is_call_task(task)) for entry in merge_steps(history, task.payments))
+    rows = (_timeline_row(entry, names, naming) for entry in merge_steps(history, task.payments))
     columns = ("time", "event", "status", "by", "fence", "reason")
     print_table(columns, rows, empty="no history", optional=("fence",), cut=("by", "reason"))
 
@@ -249,12 +250,10 @@ def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
             yield name, at and format_time(at)
 
 
-def _timeline_row(entry: EventView | PaymentStep, names: Mapping[str, str], *, is_call: bool) -> tuple[object, ...]:
+def _timeline_row(entry: EventView | PaymentStep, names: Mapping[str, str], naming: TaskNaming) -> tuple[object, ...]:
     at = format_time(entry.at) if entry.at else ""
     if isinstance(entry, EventView):
-        reason = entry.reason
-        if is_call and reason:
-            reason, _ = read_error(reason, entry.detail)
+        reason = entry.reason and naming.name_failure(entry.reason, entry.detail)
         return at, entry.move, entry.to, _format_actor(entry.who or entry.by, names), entry.fence, reason
     return at, entry.step, None if entry.is_final else "not yet", "chain", None, None
 
