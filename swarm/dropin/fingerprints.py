@@ -26,7 +26,12 @@ __all__: list[str] = []
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
 #: Importing any library may add warning filters and loggers, so those do not count.
-_SETTINGS: Final = ("zone", "decimal", "recursion_limit", "int_digits")
+_SETTINGS: Final = {
+    "zone": "the time zone",
+    "decimal": "the context of decimal",
+    "recursion_limit": "the recursion limit",
+    "int_digits": "the limit on an integer's digits",
+}
 
 
 def list_dependencies(
@@ -46,8 +51,8 @@ def list_dependencies(
             options.trusted_only,
             options.acceptance,
         ),
-        "a setting of the process": [settings[name] for name in _SETTINGS],
     }
+    values |= {description: settings[name] for name, description in _SETTINGS.items()}
     values |= {f"the variable {name}": value for name, value in settings["variables"].items()}
     if not ARGUMENT_READERS.isdisjoint(state.names):
         values["the command line"] = sys.argv

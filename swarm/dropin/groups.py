@@ -313,7 +313,7 @@ class Scheduler:
         try:
             result = future.result()
             self._record_task(group, result.task)
-            self._recorder.record_delivered(key)
+            self._recorder.record_delivered(key, calls[0].position, result)
             outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
             finished = self._review(group, outcomes)
         except Exception as exc:  # noqa: BLE001 -- no call may be left waiting

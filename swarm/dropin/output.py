@@ -18,7 +18,7 @@ from swarm.dropin.logs import emit_record
 from swarm.errors import MalformedInput, SwarmError
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line, escape_output, is_terminal, unwrap
-from swarm.model import JobId, Status, TaskId
+from swarm.model import JobId, Reason, Status, TaskId
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -231,7 +231,7 @@ def _divide(transcript: Transcript, last: int) -> dict[int, list[tuple[Channel, 
 
 def find_output(result: Result) -> RelayedOutput | None:
     """Return a finished call's output, or None if it has none. Raise ``SwarmError`` if that is unknown."""
-    if result.status is Status.CANCELLED:
+    if result.status is Status.CANCELLED or result.reason == Reason.DISPUTED:
         return None
     if result.status is not Status.COMPLETED:
         if (relayed := decode_report(result.report).relayed) is None:

@@ -187,7 +187,7 @@ class Replay:
         runs = self._recorder.runs
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)
-            self._recorder.record_delivered(attempt.task)
+            self._recorder.record_delivered(attempt.task, attempt.position, outcomes.result)
         count_reused()
         if self._is_local:
             NOTICES.add(_LOCAL_NOTICE)

@@ -14,6 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
 
+from swarm.api.results import Result
 from swarm.code.selection import show_path
 from swarm.dropin.calls import Call
 from swarm.dropin.fingerprints import digest_value
@@ -116,8 +117,10 @@ class Recorder:
     def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
         self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
 
-    def record_delivered(self, task: TaskKey) -> None:
-        self.runs.journal.add(Delivered(task))
+    def record_delivered(self, task: TaskKey, position: int, result: Result) -> None:
+        outcomes = () if result.manifest is None else result.manifest.outcomes
+        read_files = [file for one in outcomes if one.environment for file in one.environment.read_files]
+        self.runs.journal.add(Delivered(task, position, tuple(read_files)))
         if not self._has_results:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
@@ -165,6 +168,8 @@ def _summarize(runs: Runs) -> None:
     if _program.reused:
         names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
         NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
+    names = sorted(map(_show, runs.history.list_repeated_appends()))
+    NOTICES.add_names("Calls of both runs appended to these files, so check them for duplicates", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
         NOTICES.add(
             f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"

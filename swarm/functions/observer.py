@@ -16,6 +16,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import zlib
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from types import CodeType, FrameType
@@ -106,10 +107,12 @@ class Observer:
         self._known.update(map(os.fsdecode, returned))
         for path in self._find_written():
             self._add(Kind.WRITTEN, self._shorten(path))
+        read = [] if has_failed or self._view is None else self._view.take_reads()
+        read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not candidates:
+        elif not candidates and not read_files:
             return _EMPTY_REPORT
         else:
             self._new = []
@@ -124,8 +127,8 @@ class Observer:
             observations.append((kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()))
             size_bytes += len(ascii(observations[-1][1])) + len(kind) + len('["",],')
             if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
-                return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=True)
-        return EnvironmentReport(OWN_PYTHON, tuple(observations))
+                return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=True, read_files=read_files)
+        return EnvironmentReport(OWN_PYTHON, tuple(observations), read_files=read_files)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
         if name.partition(".")[0] not in sys.stdlib_module_names:

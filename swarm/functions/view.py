@@ -85,6 +85,7 @@ class View:
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
         self._accesses: dict[str, _Access] = {}
+        self._read: list[str] = []
         self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
@@ -140,6 +141,7 @@ class View:
             traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
             raise
         finally:
+            self._read += (path for path, access in self._accesses.items() if _Access.READ in access)
             if paths := self._find_touched():
                 self._finish_call(paths, index, started_ns)
 
@@ -149,6 +151,12 @@ class View:
             return None
         self._has_changes = False
         return os.fsencode(self._changes_file)
+
+    def take_reads(self) -> list[str]:
+        """Return the shared files that calls have tried to read since the last call of this method."""
+        paths = [path for path in dict.fromkeys(self._read) if find_root(path, self.layout.shared)]
+        self._read = []
+        return paths
 
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
         try:

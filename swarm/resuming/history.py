@@ -2,6 +2,7 @@
 
 A call is valid if each file is as it was at the call's submission. An interrupted run has left later versions, so a
 file also counts as unchanged in two cases: only that run has changed it since, or reused calls are restoring it.
+A file that calls have read, and that the program has then replaced, has changed.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import itertools
 import math
 import operator
 import os
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
@@ -22,7 +24,18 @@ from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
 from swarm.content.layout import find_root
 from swarm.files.listing import DIRECTORY, Stamp
 from swarm.resuming.journal import Journal
-from swarm.resuming.records import ABSENT, NOT_A_FILE, OUTSIDE, PROGRAM, RUN_SHIFT, Changed, Event, Identity, identify
+from swarm.resuming.records import (
+    ABSENT,
+    NOT_A_FILE,
+    OUTSIDE,
+    PROGRAM,
+    RUN_SHIFT,
+    Changed,
+    Delivered,
+    Event,
+    Identity,
+    identify,
+)
 
 __all__: list[str] = []
 
@@ -61,6 +74,14 @@ class History:
         for event in self._earlier:
             self._index(event)
             self._by_author[event.author].append(event)
+        #: The first position at which a call read each file, by the run and the checksum of the path.
+        self._first_reads: Final[dict[tuple[int, int], int]] = {}
+        for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
+            for checksum in record.read_files:
+                self._first_reads.setdefault((record.position >> RUN_SHIFT, checksum), record.position)
+        #: The offsets of the appends that this run has made or found, and the files to which it has appended.
+        self._claimed: Final[dict[bytes, set[int]]] = collections.defaultdict(set)
+        self._extended: Final[set[bytes]] = set()
         #: The valid calls of earlier runs that have been submitted again, and the last of them to write each path.
         self._repeated: Final[set[int]] = set()
         self._restored: Final[dict[bytes, int]] = {}
@@ -108,10 +129,14 @@ class History:
     @contextlib.contextmanager
     def record_changes(self, call: int, changes: Sequence[Stored]) -> Iterator[list[Stored]]:
         """Record a call's changes around their application, and yield all but the appends that are already there."""
-        needed = [change for change in changes if not self._has_append(call, change)]
+        needed = [change for change in changes if not self._claim_append(call, change)]
         events = []
         for entry in (change.entry for change in needed):
-            offset = max(0, identify(entry.raw_path, math.inf).size_bytes) if entry.action is Action.APPEND else None
+            offset = None
+            if entry.action is Action.APPEND:
+                offset = max(0, identify(entry.raw_path, math.inf).size_bytes)
+                self._claimed[entry.raw_path].add(offset)
+                self._extended.add(entry.raw_path)
             events.append(self._create(entry.raw_path, call, None, offset))
         self._save(events)
         try:
@@ -122,6 +147,10 @@ class History:
                 identity = identify(entry.raw_path, math.inf if entry.action is Action.APPEND else 0)
                 events.append(self._create(entry.raw_path, call, identity))
             self._save(events)
+
+    def list_repeated_appends(self) -> list[bytes]:
+        """Return the files that this run has appended to, and that also have appends which are not its calls'."""
+        return [path for path in self._extended if self._appends[path].keys() - self._claimed[path]]
 
     def has_applied(self, call: int) -> bool:
         return call in self._by_author
@@ -172,6 +201,9 @@ class History:
             one.author == OUTSIDE and not is_same(one) for one in events[count:]
         ):
             return False
+        first_read = self._first_reads.get((position >> RUN_SHIFT, zlib.crc32(path)), math.inf)
+        if events[count].author == PROGRAM and first_read <= events[count].position:
+            return False
         if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
             self.overwritten.add(path)
         return True
@@ -182,7 +214,8 @@ class History:
         calls = set(itertools.takewhile(lambda author: author >= 0, authors))
         return self._repeated.issuperset({*calls, writer}) and (writer in calls or writer not in authors)
 
-    def _has_append(self, call: int, change: Stored) -> bool:
+    def _claim_append(self, call: int, change: Stored) -> bool:
+        """Return whether a change is an append that its file still has from an earlier run."""
         entry = change.entry
         if entry.action is not Action.APPEND:
             return False
@@ -191,6 +224,7 @@ class History:
                 with contextlib.suppress(OSError):  # the file is shorter
                     found = digest_pieces(read_file(entry.path, event.offset, entry.size_bytes))
                     if found == digest_pieces(change.read()):
+                        self._claimed[entry.raw_path].add(event.offset)
                         return True
         return False
 

@@ -93,7 +93,11 @@ class Sent(_Record, frozen=True):
 
 
 class Delivered(_Record, frozen=True):
+    """A task whose result the program has seen, its position, and ``EnvironmentReport.read_files``."""
+
     task: TaskKey
+    position: int = 0
+    read_files: tuple[int, ...] = ()
 
 
 class Changed(_Record, frozen=True):

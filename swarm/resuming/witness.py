@@ -59,7 +59,7 @@ class Witness:
         self._output_bytes = 0
         #: The directories that the current call has made for itself.
         self._temporary: list[str] = []
-        #: The paths that the current call's commands may name.
+        #: The paths that the current call's commands or listings may name.
         self._named: list[str] = []
         sys.addaudithook(self._audit)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
@@ -112,6 +112,9 @@ class Witness:
         with contextlib.suppress(OSError, TypeError, ValueError):  # it is a descriptor, or the call itself will fail
             if "importlib" not in package or event == "open":
                 self._note_event(event, args)
+            if event == "os.scandir" and _matters(sys._getframe(1).f_code.co_filename):  # DirEntry.stat() is not seen
+                directory = os.path.abspath(os.fsdecode(args[0] or os.curdir))
+                self._named += (os.path.join(directory, name) for name in os.listdir(directory))
 
     def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "tempfile.mkdtemp":

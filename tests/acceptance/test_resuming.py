@@ -68,6 +68,7 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
         assert done.returncode == (-signal.SIGKILL if point else 0), done.stderr
         new_marks = set(re.findall("mark .*", done.stderr))
         assert new_marks >= marks, (point, done.stderr)
+        assert "duplicates" not in done.stderr
         marks = new_marks
         options.append("--resume")
     assert (done.stdout, read_files(caller)) == (output, files)
@@ -140,22 +141,42 @@ def combine(bound, kind):
     with tempfile.TemporaryDirectory() as directory:
         os.system(f"cat 'in command' >{directory}/copy")
         copy = pathlib.Path(directory, "copy").read_text() + os.popen(f"cat {bound}*").read()
+    copy += str(sum([entry.stat().st_size for entry in os.scandir("listed")]) or "")
     return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
 print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
 """
-    write_files(caller.home, dict.fromkeys(("cached", "mapped", "in command", "bound"), "0"))
+    write_files(caller.home, dict.fromkeys(("cached", "mapped", "in command", "bound"), "0") | {"listed/file": ""})
     edits = {"first": "0000", "other": "0000", "cached": "1000", "mapped": "1100", "in command": "1110"}
-    edits |= {"bound": "1111", "new": "True"}
+    edits |= {"bound": "1111", "listed/file": "11111", "new": "True"}
     for name, expected in edits.items():
         write_files(caller.home, {name: "1"})
         done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
         assert (done.stdout, "Reused" in done.stderr) == (f"{expected}\n", name == "other"), done.stderr
 
 
-def test_the_working_directory_can_be_shared_and_an_overwritten_input_is_named(caller):
-    source = "import multiprocessing, pathlib\nfile = pathlib.Path('n')\n"
-    source += "print(multiprocessing.Pool().apply(file.read_text))\nfile.write_text('100')"
-    write_files(caller.home / "whole", {"n": "1", "main.py": source})
-    for _ in range(2):
-        done = caller.run("env", "-C", "whole", SWARM, "python", "--files", ".", "--resume", "main.py")
-    assert done.stderr.endswith("overwrote: n\nReused the results of 1 of 1 call.\n"), done.stderr
+def test_an_input_that_the_program_has_overwritten_has_changed(caller):
+    source = """
+import multiprocessing, pathlib
+def read(name):
+    with open("log", "a") as log:
+        print(pathlib.Path(name).read_text(), file=log)
+    return pathlib.Path(name).read_text()
+pool = multiprocessing.Pool()
+pool.apply(abs, [1])
+pathlib.Path("report").write_text("new")
+print(pool.apply(read, ["report"]), pool.apply(read, ["n"]))
+pathlib.Path("{}").write_text("100")
+"""
+    write_files(caller.home / "whole", {"n": "1", "report": "old"})
+
+    def run(script, written):
+        write_files(caller.home / "whole", {"main.py": source.format(written)})
+        return caller.run("env", "-C", "whole", SWARM, "python", "--files", ".", "--resume", script)
+
+    run("main.py", "other")
+    done = run("./main.py", "n")
+    assert done.stderr.endswith("overwrote: report\nReused the results of 3 of 3 calls.\n"), done.stderr
+    done = run("main.py", "n")
+    assert done.stdout == "new 100\n", done.stderr
+    assert "because n has changed" in done.stderr
+    assert "duplicates: log" in done.stderr
