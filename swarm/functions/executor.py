@@ -18,7 +18,7 @@ import trio
 from swarm.content.call_reports import Undone, encode_report
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import Call, link_parts, name_kind
-from swarm.content.cid import is_raw
+from swarm.content.cid import LEAF_BYTES, is_raw
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
 from swarm.content.serialization.nans import normalize_nans
@@ -293,7 +293,8 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
         if call.parts and (link_parts(call.parts)[0] != call.arguments or call.arguments.size_bytes > MAX_VALUE_BYTES):
             raise TaskFailed(Reason.BAD_SPEC, "the parts of the arguments are too large, or do not match them")
         for part in call.list_parts():
-            if is_repeated or part.is_cached or tools.read_input is None or not is_raw(part.content.cid):
+            is_small = is_raw(part.content.cid) and len(body) + part.content.size_bytes <= LEAF_BYTES
+            if is_repeated or part.is_cached or tools.read_input is None or not is_small:
                 parts.append((len(body), await download(part.content, "arguments")))
             else:
                 body += await tools.read_input(part.content)

@@ -19,8 +19,6 @@ UNUSED: Final = ("rich", "pygments", "cffi", "twisted")
 KECCAK_BACKEND: Final = "eth_hash.backends.pycryptodome"
 #: Net allocations between collections. At the default of 700, a page's objects are scanned repeatedly while in flight.
 _GC_THRESHOLD: Final = 20_000
-#: Once it has freed a block of this size, glibc reuses the memory of smaller ones instead of faulting in new pages.
-_REUSED_BYTES: Final = 16 * 1024 * 1024
 _is_own_process = False
 
 
@@ -32,10 +30,12 @@ def configure_process() -> None:
     global _is_own_process  # noqa: PLW0603
     if sys.platform == "win32":
         sys.exit("error: Windows is not supported; run this command in WSL: https://learn.microsoft.com/windows/wsl/")
+    from swarm.process.platform import keep_freed_memory  # it needs Unix
+
     _is_own_process = True
     escape_standard_streams()
     gc.set_threshold(_GC_THRESHOLD)
-    bytes(_REUSED_BYTES)
+    keep_freed_memory()
     atexit.register(gc.freeze)  # skips the interpreter's final collections
 
 

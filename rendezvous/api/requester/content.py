@@ -16,11 +16,10 @@ from msgspec import Meta
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import LEAF_BYTES, is_raw, parse_cid
+from swarm.content.cid import is_raw, parse_cid
 from swarm.content.manifest import decode_manifest
 from swarm.errors import MalformedInput
 from swarm.model import DISCARDED, Cid, Refusal, RefusalCode, TaskId
-from swarm.process.platform import keep_freed_memory
 from swarm.protocol.archives import uses_credentials
 from swarm.wire import MAX_CONTENTS_PER_CALL, RECOVERED_HEADER, CidText, Request, ResultView
 
@@ -77,8 +76,6 @@ async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response:
         size_bytes += sum(map(len, batch.values()))
         if size_bytes >= MAX_RESPONSE_BYTES or server.clock() - started_at > MAX_RESPONSE_S:
             break
-    if size_bytes > LEAF_BYTES:
-        keep_freed_memory()
     blocks = [(cid, available[cid]) for cid in dict.fromkeys(body.cids) if cid in available]
     return web.Response(
         body=b"".join(encode_car(blocks)), content_type=CAR_TYPE, headers={**DOWNLOAD_HEADERS, **headers}

@@ -102,6 +102,8 @@ class Inputs:
                 block = await RootSource(self._api, task.id, ref, self._requests).fetch_block(ref.cid)
             except PeerError as exc:
                 raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} is invalid: {exc}", retryable=False) from exc
+        if len(block) != ref.size_bytes:
+            raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} does not have its declared size", retryable=False)
         self._on_received(len(block))
         get_activity().presence.downloaded_bytes += len(block)
         if self._traffic is not None:

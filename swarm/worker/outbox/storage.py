@@ -129,10 +129,8 @@ class Storage:
             is_small = len(data) <= MAX_INLINE_BYTES
             blocks = compress_file(data) if is_small else await trio.to_thread.run_sync(compress_file, data)
             root = blocks[-1]
-            room_bytes = min(MAX_BUFFERED_FRAME_BYTES, self._buffer_limit() - self._buffered_bytes)
-            if len(data) <= LEAF_BYTES and len(root.frame) <= room_bytes:
-                self._buffered.setdefault(fence, []).append(root)
-                self._buffered_bytes += len(root.frame)
+            if len(data) <= LEAF_BYTES and self._buffered_bytes + len(root.frame) <= self._buffer_limit():
+                await self._store_block(fence, root)
             else:
                 self._pins.setdefault(fence, set()).add(root.cid)
                 unbuffered += blocks
@@ -140,6 +138,16 @@ class Storage:
         if unbuffered:
             await self._write(unbuffered)
         return refs
+
+    async def _store_block(self, fence: int, block: CompressedBlock) -> None:
+        """Buffer a block, unless it is large and its copy can be written now."""
+        if self.keeps_copies and len(block.frame) > MAX_BUFFERED_FRAME_BYTES:
+            self._pins.setdefault(fence, set()).add(block.cid)
+            with contextlib.suppress(StoreFull):
+                await self._write([block])
+                return
+        self._buffered.setdefault(fence, []).append(block)
+        self._buffered_bytes += len(block.frame)
 
     async def _store_in_pieces(self, fence: int, data: bytes) -> ContentRef:
         """Store a large item without holding copies of it."""
