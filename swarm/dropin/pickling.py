@@ -133,7 +133,7 @@ class Pickler(_Base):  # type: ignore[misc]
         if type(value) is CodeType:
             build, args = self.dispatch_table[CodeType](value)
             args = list(args)
-            args[_FILENAME_INDEX] = value.co_filename
+            args[_FILENAME_INDEX] = value.co_filename.replace("/./", "/")  # as after "python ./script.py"
             args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{_VOLATILE}{value.co_firstlineno:032}")
             args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)

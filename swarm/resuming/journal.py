@@ -70,7 +70,7 @@ class Journal:
 
     def _open(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
         folder = _open_folder(directory, arguments)
-        command = _name(arguments)
+        command = _name_command(directory, arguments)
         ended = _list_ended(folder, command)
         same = [path for path in ended if path.name.startswith(command)]
         path = folder / f"{command}-{os.urandom(8).hex()}{_SUFFIX}"
@@ -106,7 +106,7 @@ class Journal:
 def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
     """Return the hash seed of the run that would be resumed."""
     with contextlib.suppress(OSError):
-        command = _name(arguments)
+        command = _name_command(directory, arguments)
         if path := _choose_previous(_list_ended(_open_folder(directory, arguments), command), command):
             with path.open("rb") as file:
                 if isinstance(first := next(read_records(file), None), Started):
@@ -140,6 +140,10 @@ def _delete(path: Path) -> None:
     with contextlib.suppress(OSError):
         path.unlink()
         path.with_suffix(_UNFINISHED).unlink()
+
+
+def _name_command(directory: str, arguments: Sequence[str]) -> str:
+    return _name(word.removeprefix("./").removeprefix(f"{directory}/") for word in arguments)
 
 
 def _name(words: Iterable[str]) -> str:

@@ -55,8 +55,7 @@ class Runs:
 
     def __init__(self, *, is_resumed: bool) -> None:
         self.is_resumed: Final = is_resumed
-        arguments = [word.removeprefix("./").removeprefix(f"{_DIRECTORY}/") for word in sys.orig_argv[1:]]
-        self.journal: Final = Journal(_DIRECTORY, arguments, is_resumed=is_resumed)
+        self.journal: Final = Journal(_DIRECTORY, sys.orig_argv[1:], is_resumed=is_resumed)
         self.is_interrupted = False
         self.opened_ns: Final = time.time_ns()
         self.jobs: Final[set[str]] = set()

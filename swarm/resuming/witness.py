@@ -37,9 +37,10 @@ _MAX_OUTPUT_BYTES: Final = 16_000_000
 #: The versions of Python and its packages are compared instead.
 _LIBRARY_NAMES: Final = ("/site-packages", "/dist-packages", os.path.dirname(os.__file__), "<frozen")
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
-_WORD: Final = re.compile(r"""'([^']+)'|"([^"]+)"|([^\s'"=<>|;&()]+)""")
-_COMMAND_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"})
-_EVENTS: Final = _COMMAND_EVENTS.union(
+#: A word of a shell's command, and the operator that redirects output to it.
+_WORD: Final = re.compile(r"""(?:(>>?) *)?('[^']+'|"[^"]+"|[^\s'"=<>|;&()]+)""")
+_SCRIPT_SUFFIXES: Final = (".jl", ".js", ".m", ".pl", ".py", ".r", ".sh")
+_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"}).union(
     {"open", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "sqlite3.connect", "tempfile.mkdtemp"}
 )
 
@@ -119,8 +120,10 @@ class Witness:
     def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "tempfile.mkdtemp":
             self._temporary.append(os.path.abspath(os.fsdecode(args[0])))
-        elif event in _COMMAND_EVENTS:
-            self._named += _list_words(args[1], args[2]) if event == "subprocess.Popen" else _list_words(args, None)
+        elif event == "subprocess.Popen":
+            self._note_command(args[1], os.fsdecode(args[2] or ""))
+        elif event == "os.system":
+            self._note_command(args, "")
         elif event in ("os.listdir", "os.scandir"):
             self._note_path("directory", args[0] or os.curdir)
         elif event == "open" and not args[2] & os.O_ACCMODE:
@@ -134,6 +137,18 @@ class Witness:
         elif args[-1] in (None, -1):  # otherwise, the path is relative to a descriptor
             for file in args[: 2 if event == "os.rename" else 1]:
                 self._note_write(file, is_appended=False)
+
+    def _note_command(self, command: Iterable[Any], directory: str) -> None:
+        """Note the files that a command names. Any but its scripts may be outputs, which are checked after the call."""
+        for argument in map(os.fsdecode, command):
+            for redirection, word in (("", argument), *_WORD.findall(argument)):
+                path = os.path.abspath(os.path.join(directory, word.strip("'\"")))
+                if redirection:
+                    self._note_write(path, is_appended=redirection == ">>")
+                elif path.lower().endswith(_SCRIPT_SUFFIXES) and os.path.isfile(path):
+                    self._note_path("file", path)
+                else:
+                    self._named.append(path)
 
     def _note_write(self, file: Any, *, is_appended: bool) -> None:
         path = os.fsencode(os.path.realpath(file))
@@ -197,14 +212,6 @@ def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
     except (KeyError, OSError):
         return ABSENT
     return Identity(0, digest=hashlib.sha256(value).digest())
-
-
-def _list_words(command: Iterable[Any], directory: Any) -> list[str]:
-    """Return a command's arguments as paths, and also their words, which a shell or an option may separate."""
-    words: list[str] = []
-    for argument in map(os.fsdecode, command):
-        words += argument, *map("".join, _WORD.findall(argument))
-    return [os.path.abspath(os.path.join(os.fsdecode(directory or ""), word)) for word in words]
 
 
 def _matters(path: str) -> bool:

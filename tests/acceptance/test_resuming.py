@@ -180,3 +180,18 @@ pathlib.Path("{}").write_text("100")
     assert done.stdout == "new 100\n", done.stderr
     assert "because n has changed" in done.stderr
     assert "duplicates: log" in done.stderr
+
+
+def test_a_command_depends_on_its_script_as_it_started_but_not_on_its_log(caller):
+    source = """
+import os, swarm
+def run(command):
+    os.system(command)
+pool = swarm.ProcessPoolExecutor(1, resume=True)
+for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh"):
+    pool.submit(run, command).result()
+"""
+    write_files(caller.home, {"edited.sh": "echo 'echo new' > $0; exit"})
+    for _ in range(2):
+        done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
+    assert (done.stdout, (caller.home / "commands.log").read_text()) == ("new\n", "a\nb\n"), done.stderr
