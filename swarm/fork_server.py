@@ -16,13 +16,13 @@ import socket
 import sys
 import threading
 from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from swarm.errors import SwarmError
 from swarm.model import Address
-from swarm.process.children import Child, spawn_module, start_detached, start_program
+from swarm.process.children import Child, ChildProcesses, spawn_module, start_detached, start_program
 from swarm.process.fast_import import configure_process, import_lean
 from swarm.process.platform import exit_with_parent, set_process_name
 from swarm.protocol.identity import ETH_FILE, open_identity, read_address
@@ -61,7 +61,7 @@ class ForkedWorker:
                 if self._control.recv(1024):  # the address, if the start was interrupted
                     return None
             except BlockingIOError:
-                if self._server.result().poll() is None:  # never in a fork of the application
+                if self._server.result().poll() is None:  # in a fork of the application, it is 0
                     return None
             except OSError:  # already closed
                 pass
@@ -105,6 +105,7 @@ def start_fork_server(
     with server_end, ExitStack() as server_ends:
         handles = {path: ForkedWorker(path, started, server_ends) for path in workers}
         threading.Thread(target=run, name="local-swarm", daemon=True).start()
+        server_ends.callback(wait, [started])  # after Ctrl-C, the thread still needs the descriptors
         return started.result(), list(handles.values())
 
 
@@ -151,8 +152,7 @@ def _serve() -> None:
         threading.Thread(target=_forward_signals, args=arguments).start()
         threading.Thread(target=_report_exit, args=arguments).start()
     root.wait()
-    for worker, _ in workers:
-        worker.send_signal(signal.SIGKILL)
+    ChildProcesses([worker for worker, _ in workers]).stop()
 
 
 if __name__ == "__main__":

@@ -94,7 +94,7 @@ class LocalSettings:
         tasks: The modules whose ``@swarm.task`` functions the workers run.
         python_path: The directories from which the workers import those modules.
         pool_processes: The number of processes in which the workers run any function of a ``Pool``, or 0 for none.
-        crawl: Let the workers fetch pages. They start faster without the crawler.
+        crawl: Let the workers fetch pages. They start faster without it, and a pool's then load no plugins.
     """
 
     workers: int = 0
@@ -434,14 +434,22 @@ def _start_root(settings: LocalSettings, directory: Path, environment: dict[str,
     _preload(*_SHARED_MODULES)
     command = _root_command(settings, directory)
     log = directory / "root.log"
-    with listen(directory / _SOCKET) as listener:
+    # A crawling worker loads plugins, whose exit handlers a fork would skip.
+    uses_server = supports_fork() and homes and not (can_fork() or settings.python_path or settings.crawl)
+    with ExitStack() as cleanup, listen(directory / _SOCKET) as listener:
         # Connecting first means that the root exits even if this program is killed while it starts.
         membership = Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S)
-        if can_fork() or not supports_fork() or not homes or settings.python_path:
-            return _Root(membership, start_detached(log, command, environment, stdin=listener))
-        workers = {home: _worker_command(settings, home) for home in homes}
-        started = start_fork_server(log, command, environment, stdin=listener, workers=workers, modules=_SHARED_MODULES)
-        return _Root(membership, *started)
+        cleanup.callback(membership.close)
+        if uses_server:
+            workers = {home: _worker_command(settings, home) for home in homes}
+            server, forks = start_fork_server(
+                log, command, environment, stdin=listener, workers=workers, modules=_SHARED_MODULES
+            )
+            root = _Root(membership, server, forks)
+        else:
+            root = _Root(membership, start_detached(log, command, environment, stdin=listener))
+        cleanup.pop_all()
+    return root
 
 
 def _start_workers(

@@ -67,8 +67,8 @@ class LedgerReader(
 
         def __getattr__(self, name: str) -> Any:
             """Forward payment queries, which earlier releases defined on this class."""
-            if name.startswith("_") or hasattr(type(self), name):
-                return super().__getattr__(name)
+            if name.startswith("_"):
+                raise AttributeError(name)
             return getattr(load_money().MoneyReader(self), name)
 
     def refusals(

@@ -34,20 +34,33 @@ def lazy_instance(target: str, *args: object, **kwargs: object) -> Any:
 @cache
 def import_httpx() -> None:
     """Import httpx without its command line and its trio backend, which take two thirds of the time."""
+    if "httpx" in sys.modules or "trio" in sys.modules:  # the application uses them itself
+        return
     with (
         _defer_import("httpx._main", __path__=[], main=lazy_function("httpx._main:main")),
         _defer_import("trio", __spec__=importlib.util.find_spec("trio")),
     ):
-        importlib.import_module("httpx")
+        httpx = importlib.import_module("httpx")
         importlib.import_module("httpcore")
+    vars(httpx).pop("main", None)
+    vars(httpx).setdefault("__getattr__", _read_httpx_command)
+
+
+def _read_httpx_command(name: str) -> object:
+    if name != "main":
+        raise AttributeError(f"module 'httpx' has no attribute {name!r}")
+    try:
+        return resolve_name("httpx._main:main")
+    except ImportError:  # its dependencies are optional
+        return lazy_function("httpx._main:main")
 
 
 @contextlib.contextmanager
 def _defer_import(name: str, **attributes: object) -> Iterator[None]:
     """Make ``import name`` bind a stand-in, which imports the module when one of its attributes is first read.
 
-    This is for third-party packages that import what we do not use. The application keeps all their features, in any
-    thread. The stand-in has the given ``attributes`` without importing the module.
+    This is for third-party packages that import what we do not use. The stand-in has the given ``attributes``
+    without importing the module.
     """
     stand_in = ModuleType(name)
 

@@ -2,6 +2,8 @@
 
 import sys
 
+from rendezvous.ledger.crawler.run_reader import RunReader
+from rendezvous.ledger.readers.lazy import LazyRunReader
 from tests.acceptance.harness import Scene
 from tests.patience import TEST_TIMEOUT_S
 
@@ -19,10 +21,14 @@ async def connect(address):
 
 with socket.create_server(("127.0.0.1", 0)) as server:
     trio.run(connect, server.getsockname())
-httpx.main(["--help"])
+httpx.main.main(["--help"])
 """
 
 
 def test_httpx_keeps_its_trio_backend_and_its_command_line(tmp_path):
     with Scene(tmp_path) as scene:
         assert scene.start("script", [sys.executable, "-c", SCRIPT]).wait(TEST_TIMEOUT_S) == 0, scene.tails()
+
+
+def test_lazy_reader_has_every_query_of_the_crawler():
+    assert dir(LazyRunReader) == dir(RunReader)
