@@ -1,11 +1,11 @@
-"""A short version of the lab's scenario in which one job would fill the root. The job is paid."""
+"""Short versions of the lab's scenario in which one job would fill the root."""
 
 import json
 
 import httpx
 
 from scripts.checks.lab_suite.code_lab import POOL, CodeLab
-from scripts.checks.lab_suite.storage import MB, delete_jobs, fill_store
+from scripts.checks.lab_suite.storage import MB, delete_jobs, fill_store, measure_blocks
 from tests.acceptance.harness import until
 from tests.acceptance.test_money import Programs, settled, wallet
 
@@ -42,3 +42,10 @@ def test_result_that_waits_for_room_blocks_no_other_job_and_is_paid_once(scene, 
     assert [payment["step"] for payment in view["payments"]] == ["on_chain", "paid"]
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [worker.address, "latest"]}
     assert int(httpx.post(wallet.url, json=request, trust_env=False).json()["result"], 16) == REWARD_WEI
+
+
+def test_prefetched_calls_leave_the_reserve_to_other_jobs(scene):
+    lab = CodeLab(scene, "--max-disk", "80MB", owner=None)
+    lab.start_worker("attic", "--processes", "1")
+    fill_store(lab, POOL, 300, MB // 2)
+    assert measure_blocks(lab.root.data) < 78.5 * MB

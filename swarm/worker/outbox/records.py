@@ -7,7 +7,7 @@ import enum
 import attrs
 
 from swarm.content.frames import CompressedBlock
-from swarm.model import TaskId
+from swarm.model import JobId, TaskId
 from swarm.protocol.poll import Done, Failed
 
 
@@ -33,6 +33,7 @@ class JournalRecord:
         size_bytes: the total size of the manifest and its content.
         written_at: a Unix timestamp.
         blocks: the content that is saved with the record. Any other content is in the block store.
+        job: the job of a task without URLs. It is not saved.
     """
 
     task: TaskId
@@ -44,6 +45,7 @@ class JournalRecord:
     size_bytes: int = 0
     written_at: float = 0.0
     blocks: tuple[CompressedBlock, ...] = ()
+    job: JobId | None = attrs.field(default=None, eq=False)
 
     @property
     def frame_bytes(self) -> int:

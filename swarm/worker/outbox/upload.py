@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import math
 import random
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeVar
@@ -58,6 +59,8 @@ SMALL_RESULT_BYTES: Final = 1024 * 1024
 MAX_PAUSE_S: Final = 0.5
 #: A batch is closed once it reaches this size.
 BATCH_BYTES: Final = 4 * 1024 * 1024
+#: A job's part of a batch reserves space from this size on.
+MIN_RESERVED_BYTES: Final = 256 * 1024
 #: The concurrency for large results, whose uploads are I/O-bound.
 MAX_CONCURRENT_UPLOADS: Final = 4
 #: A task is reported as failed after the root has been unable to read this many uploads.
@@ -291,6 +294,7 @@ class Uploads:
             ran_s=ran_s,
             size_bytes=len(body) + sum(ref.size_bytes for ref in refs),
             blocks=tuple(by_cid[ref.cid] for ref in refs if ref.cid in by_cid),
+            job=None if grant.task.urls else grant.task.job,
         )
         if self._storage.keeps_copies or not record.is_self_contained:
             self._track(grant.task.job, [done.cid, *(ref.cid for ref in refs)])
@@ -325,22 +329,38 @@ class Uploads:
             else:
                 self._put_waiting.send_nowait(record)
 
-    async def _admit(self, record: JournalRecord) -> bool:
-        """Reserve space for a result. If the root has none, free its slot for other jobs, but keep its lease."""
-        if await self._reserve(record) is not False:
+    async def _admit(self, *records: JournalRecord) -> bool:
+        """Reserve space for results of one job. If the root has none, free their slots, but keep their leases."""
+        if await self._reserve(*records) is not False:
             return True
-        log.warning("result_waits", task_id=record.task, fence=record.fence, why="the root's store has no room")
-        self._refused[record.key] = record
-        self._hooks.keep_waiting(record.fence)
+        for record in records:
+            log.warning("result_waits", task_id=record.task, fence=record.fence, why="the root's store has no room")
+            self._refused[record.key] = record
+            self._hooks.keep_waiting(record.fence)
         self._check_backlog()
         return False
 
-    async def _reserve(self, record: JournalRecord) -> bool | None:
-        if self._reserve_space is None or self.is_resubmitted(record.task):  # it may have earned a reward already
-            return True
-        refs = decode_manifest(record.manifest or b"").new_content_refs()
-        size_bytes = record.frame_bytes + await self._storage.measure([ref.cid for ref in refs])
-        return await self._reserve_space(record.task, size_bytes)
+    async def _admit_batch(self, records: Sequence[JournalRecord]) -> list[JournalRecord]:
+        """Return the results to upload now. Quick calls could fill the store before their job is paused."""
+        by_job: dict[JobId, list[JournalRecord]] = defaultdict(list)
+        for record in records:
+            if record.job is not None:
+                by_job[record.job].append(record)
+        refused: list[JournalRecord] = []
+        for group in by_job.values():
+            if sum(record.size_bytes for record in group) >= MIN_RESERVED_BYTES and not await self._admit(*group):
+                refused += group
+        admitted = [record for record in records if record.key not in self._refused]
+        for record in refused:
+            self._put_waiting.send_nowait(record)
+        return admitted
+
+    async def _reserve(self, *records: JournalRecord) -> bool | None:
+        if self._reserve_space is None or any(self.is_resubmitted(record.task) for record in records):
+            return True  # a resubmitted result may have earned a reward already
+        manifests = [decode_manifest(record.manifest or b"") for record in records if not record.is_self_contained]
+        size_bytes = await self._storage.measure([ref.cid for one in manifests for ref in one.new_content_refs()])
+        return await self._reserve_space(records[-1].task, size_bytes + sum(record.frame_bytes for record in records))
 
     async def _wait_for_room(self) -> None:
         """Upload each refused result once the root has room, or release its task before its lease runs out."""
@@ -379,9 +399,12 @@ class Uploads:
                     records.append(self._small.receive_nowait())
                     size_bytes += records[-1].size_bytes
             is_full = size_bytes >= BATCH_BYTES
+            records = await self._admit_batch(records)
+            if not records:
+                continue
             await self._upload(records)
             with trio.move_on_after(MAX_PAUSE_S):
-                while self._journal.get(*first.key) is not None:
+                while self._journal.get(*records[0].key) is not None:
                     await self._settled.wait()
 
     async def _upload(self, records: Sequence[JournalRecord]) -> None:
