@@ -6,7 +6,7 @@ from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.bundle import read_bundle
 from swarm.model import Refusal, RefusalCode
-from swarm.wire.jobs import ResultSize
+from swarm.wire.jobs import Reservation, ResultSize
 
 
 async def upload_part(server: ApiServer, call: Call) -> Empty | Refusal:
@@ -28,11 +28,11 @@ async def upload_bundle(server: ApiServer, call: Call) -> Empty:
     return Empty()
 
 
-async def reserve_space(server: ApiServer, call: Posted[ResultSize]) -> Empty | Refusal:
+async def reserve_space(server: ApiServer, call: Posted[ResultSize]) -> Reservation | Refusal:
     """Reserve space for a task's result before uploading it.
 
     After `store_full`, the task's job is paused. Keep the lease and the result, and ask again.
     """
     if (worker := call.identity.worker) is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
-    return await server.space.reserve(call.path("id"), worker.address, call.body.size_bytes) or Empty()
+    return await server.space.reserve(call.path("id"), worker.address, call.body.size_bytes)

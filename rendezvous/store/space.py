@@ -21,6 +21,7 @@ from swarm.errors import SwarmError
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Address, JobId, Refusal, RefusalCode, TaskId
 from swarm.storage.blocks import Capacity
+from swarm.wire.jobs import Reservation
 
 __all__: list[str] = []
 
@@ -37,6 +38,9 @@ RESUME_FACTOR: Final = 1.25
 MAX_BYTES_PER_S: Final = 200_000_000
 MIN_INTERVAL_S: Final = 0.2
 MAX_INTERVAL_S: Final = 5.0
+#: With this much free space, a worker may upload ``SPARE_BYTES`` more than it has reserved.
+AMPLE_BYTES: Final = 4 * MAX_HEADROOM_BYTES
+SPARE_BYTES: Final = 32_000_000
 #: The longest that the upload of a worker that has died can delay others.
 RESERVATION_S: Final = 60.0
 MAX_RESERVATIONS: Final = 1_000
@@ -68,7 +72,7 @@ class SpaceGuard:
         self._reserving: Final = asyncio.Lock()
         self._reserved: Final[TTLCache[TaskId, int]] = TTLCache(MAX_RESERVATIONS, RESERVATION_S)
 
-    async def reserve(self, task: TaskId, worker: Address, size_bytes: int) -> Refusal | None:
+    async def reserve(self, task: TaskId, worker: Address, size_bytes: int) -> Reservation | Refusal:
         """Reserve space for a result, or pause its job. A result without a lease is only checked."""
         asked_at = self._ledger.now()
         async with self._reserving:
@@ -82,7 +86,8 @@ class SpaceGuard:
             if await has_room(self._ledger, capacity, job, size_bytes + others_bytes):
                 if job is not None:
                     self._reserved.setdefault(task, size_bytes)  # repeating it must not extend it
-                return None
+                is_ample = capacity is None or capacity.free_bytes - size_bytes - others_bytes > AMPLE_BYTES
+                return Reservation(spare_bytes=SPARE_BYTES if is_ample else 0)
         if await has_room(self._ledger, capacity, job, size_bytes):
             return Refusal(RefusalCode.RATE_LIMITED, "other uploads may need this space; ask again", 1.0)
         why = f"the root's store has no room for a result of {format_bytes(size_bytes)} from worker {worker}"

@@ -54,7 +54,7 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchResponse
-from swarm.wire.jobs import DeletedJobs, ResultSize
+from swarm.wire.jobs import DeletedJobs, Reservation, ResultSize
 from swarm.wire.payments import EarningsView
 
 __all__ = ["ApiClient", "open_api_client"]
@@ -67,6 +67,7 @@ BUNDLE_TIMEOUT_S: Final = 30.0
 SPACE_RETRY_S: Final = 1.0
 #: Other workers' reservations can delay an upload for this many requests.
 MAX_SPACE_REQUESTS: Final = 60
+SPARE_SPACE_S: Final = 5.0
 #: Many workers may share a slow root.
 INPUT_BLOCK_TIMEOUT_S: Final = 120.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
@@ -125,6 +126,8 @@ class ApiClient(ApiMember):
         self._bundles_rejected_in: int | None = None
         self._splitter = BodySplitter()
         self._uploading_bytes = 0
+        self._spare_bytes = 0
+        self._spare_until = 0.0
         self._poll_succeeded = False
         self._closing = False
         #: Blocks bypass the session until this time, because a session broke while sending them, as on a slow link.
@@ -229,9 +232,14 @@ class ApiClient(ApiMember):
 
     async def reserve_space(self, task: str, size_bytes: int) -> bool | None:
         """Return whether the root has room for a result, or None if it does not say."""
+        if size_bytes < self._spare_bytes and trio.current_time() < self._spare_until:
+            self._spare_bytes -= size_bytes
+            return True
         for _ in range(MAX_SPACE_REQUESTS):
             try:
-                await self._post(f"/v1/tasks/{task}/space", encode(ResultSize(size_bytes)))
+                body = await self._post(f"/v1/tasks/{task}/space", encode(ResultSize(size_bytes)))
+                self._spare_bytes = self._decode(body, Reservation).spare_bytes
+                self._spare_until = trio.current_time() + SPARE_SPACE_S
             except ApiError as exc:
                 if exc.code != RefusalCode.RATE_LIMITED:
                     return False if exc.code == RefusalCode.STORE_FULL else None

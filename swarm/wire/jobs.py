@@ -167,6 +167,13 @@ class ResultSize(Request, frozen=True):
     size_bytes: Count
 
 
+class Reservation(Response, frozen=True):
+    """The confirmation that the root has room for a result."""
+
+    #: The store is far from full, so this many further bytes may be uploaded in the next few seconds without asking.
+    spare_bytes: Count = 0
+
+
 class DeletedJobs(Response, frozen=True):
     """A page of deleted jobs, and the cursor for the next request."""
 

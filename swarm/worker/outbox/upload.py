@@ -324,9 +324,13 @@ class Uploads:
 
     async def _upload_large(self) -> None:
         async for record in self._large:
-            if await self._admit(record):
-                await self._upload([record])
-            else:
+            await self._upload_if_admitted(record)
+
+    async def _upload_if_admitted(self, *records: JournalRecord) -> None:
+        if await self._admit(*records):
+            await self._upload(records)
+        else:
+            for record in records:
                 self._put_waiting.send_nowait(record)
 
     async def _admit(self, *records: JournalRecord) -> bool:
@@ -340,20 +344,19 @@ class Uploads:
         self._check_backlog()
         return False
 
-    async def _admit_batch(self, records: Sequence[JournalRecord]) -> list[JournalRecord]:
-        """Return the results to upload now. Quick calls could fill the store before their job is paused."""
-        by_job: dict[JobId, list[JournalRecord]] = defaultdict(list)
+    async def _upload_batch(self, records: Sequence[JournalRecord]) -> None:
+        """Upload small results. Quick calls could fill the store before their job is paused, so they reserve space."""
+        by_job: dict[JobId | None, list[JournalRecord]] = defaultdict(list)
         for record in records:
-            if record.job is not None:
-                by_job[record.job].append(record)
-        refused: list[JournalRecord] = []
+            by_job[record.job].append(record)
+        others = by_job.pop(None, [])
         for group in by_job.values():
-            if sum(record.size_bytes for record in group) >= MIN_RESERVED_BYTES and not await self._admit(*group):
-                refused += group
-        admitted = [record for record in records if record.key not in self._refused]
-        for record in refused:
-            self._put_waiting.send_nowait(record)
-        return admitted
+            if sum(record.size_bytes for record in group) >= MIN_RESERVED_BYTES:
+                await self._upload_if_admitted(*group)
+            else:
+                others += group
+        if others:
+            await self._upload(others)
 
     async def _reserve(self, *records: JournalRecord) -> bool | None:
         if self._reserve_space is None or any(self.is_resubmitted(record.task) for record in records):
@@ -369,7 +372,7 @@ class Uploads:
                 await self._give_up(record)
             elif await self._reserve(record):
                 self._refused.pop(record.key, None)
-                self._queue_upload(record)
+                self._put_large.send_nowait(record)  # a batch ahead of it could wait for this reservation
             else:
                 self._put_waiting.send_nowait(record)
                 for _, fence in list(self._refused):
@@ -399,12 +402,9 @@ class Uploads:
                     records.append(self._small.receive_nowait())
                     size_bytes += records[-1].size_bytes
             is_full = size_bytes >= BATCH_BYTES
-            records = await self._admit_batch(records)
-            if not records:
-                continue
-            await self._upload(records)
+            await self._upload_batch(records)
             with trio.move_on_after(MAX_PAUSE_S):
-                while self._journal.get(*records[0].key) is not None:
+                while self._journal.get(*first.key) is not None and first.key not in self._refused:
                     await self._settled.wait()
 
     async def _upload(self, records: Sequence[JournalRecord]) -> None:

@@ -244,7 +244,7 @@ async def test_other_reservations_delay_an_upload_for_a_minute(autojump_clock: M
         raise ApiError(RefusalCode.RATE_LIMITED, "ask again")
 
     with trio.fail_after(61):
-        assert await ApiClient.reserve_space(SimpleNamespace(_post=refuse), "task", 1)
+        assert await ApiClient.reserve_space(SimpleNamespace(_post=refuse, _spare_bytes=0), "task", 1)
 
 
 async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
