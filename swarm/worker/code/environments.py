@@ -22,7 +22,7 @@ import msgspec
 import structlog
 import trio
 import uv
-from cachetools import TTLCache
+from cachetools import LRUCache, TTLCache
 from packaging.markers import Marker
 from packaging.specifiers import SpecifierSet
 from packaging.version import Version
@@ -158,6 +158,7 @@ class Environments:
         self._pythons: Final[dict[str, Python | None]] = {OWN_PYTHON: BASE_PYTHON}
         self._download_locks: Final[defaultdict[int, trio.Lock]] = defaultdict(trio.Lock)
         self._builds: Final[dict[str, _Build]] = {}
+        self._built: Final[LRUCache[str, Environment]] = LRUCache(100)
         self._failures: Final[TTLCache[str, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
 
     async def find_python(self, version: str) -> Python | None:
@@ -203,8 +204,10 @@ class Environments:
             marker = workspace.path / _MARKER_FILE
             while not marker.exists():
                 await self._wait_for_build(plan.name, functools.partial(self._build, plan))
-            runtime = None if plan.python == BASE_PYTHON else workspace.path / "runtime"
-            yield Environment(workspace.path / "venv", marker.read_text(), plan.python, runtime)
+            if plan.name not in self._built:
+                runtime = None if plan.python == BASE_PYTHON else workspace.path / "runtime"
+                self._built[plan.name] = Environment(workspace.path / "venv", marker.read_text(), plan.python, runtime)
+            yield self._built[plan.name]
 
     async def _wait_for_build(self, name: str, fill: Callable[[Workspace], Awaitable[None]]) -> None:
         """Start to fill a workspace unless that is in progress, and wait until it has ended or was abandoned."""
@@ -253,6 +256,7 @@ class Environments:
         if plan.requirements:
             log.info("environment_building", packages=len(plan.requirements), python=plan.python.version)
         started_at = trio.current_time()
+        self._built.pop(plan.name, None)
         await workspace.clear()
         venv = workspace.path / "venv"
         file = workspace.path / "requirements.txt"

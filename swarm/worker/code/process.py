@@ -61,6 +61,8 @@ MAX_IMPORT_S: Final = 600.0
 TRANSFER_TIMEOUT_S: Final = 60.0
 #: Before this version, Linux applies a limit on processes to all of the owner's programs together.
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
+#: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
+_COUNT_INTERVAL_S: Final = 0.01
 #: A shell, and bubblewrap, add the number of a fatal signal to this.
 _SIGNAL_BASE: Final = 128
 
@@ -177,6 +179,7 @@ class SandboxedProcess(GuestProcess):
         self._sandbox: Final = sandbox
         self._layers: Final = layers
         self._has_many_files = False
+        self._counted_at = 0.0
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
         super().__init__(directory, environment, variables, capture)
@@ -234,6 +237,9 @@ class SandboxedProcess(GuestProcess):
     def is_crowded(self) -> bool:
         if self._has_many_files:
             return True
+        if trio.current_time() < self._counted_at + _COUNT_INTERVAL_S:
+            return False
+        self._counted_at = trio.current_time()
         threads = 0
         proc = f"/proc/self/fd/{self._root}/proc"
         with contextlib.suppress(OSError):  # the sandbox has ended

@@ -204,12 +204,14 @@ class InputCache:
     async def open_workspace(self, name: str) -> AsyncIterator[Workspace]:
         """Yield a workspace, which has its earlier content unless it was evicted."""
         key = _WORKSPACE_PREFIX + name
-        async with self._admitting:
-            entry = self._entries.setdefault(key, _Entry(self._directory / key, 0))
-            self._use(key)
+        entry = self._entries.get(key)
+        if entry is None or not entry.users:  # otherwise, it exists and cannot be evicted
+            async with self._admitting:
+                entry = self._entries.setdefault(key, _Entry(self._directory / key, 0))
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                entry.directory.mkdir(exist_ok=True)
+        self._use(key)
         try:
-            self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            entry.directory.mkdir(exist_ok=True)
             yield Workspace(entry.directory, partial(self._measure_workspace, entry), partial(self._use, key))
         finally:
             self._release(entry)
