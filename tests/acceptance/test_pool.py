@@ -102,7 +102,7 @@ def test_large_values_travel_by_cid(pool, client):
     assert result(pool.submit(tasks.echo, data)) == [[data], {}]
 
     (task,) = client.tasks(job=pool.job)
-    assert [file["size_bytes"] for file in task.spec["files"]] == [len(data)]
+    assert len(data) < task.spec["arguments"]["size_bytes"] < len(data) + 100
     assert "MB of arguments" in format_call(task.spec)
     assert client.result(task).records == ({"result": [[{"$bytes": base64.b64encode(data).decode()}], {}]},)
 
