@@ -79,8 +79,10 @@ def test_each_worker_has_one_line(screen):
     assert re.match(r"a-name\S*…  0x\w{4}…\w{4}  ready", line)
 
 
-def test_status_is_a_summary(screen):
-    lines = dict(line.split(maxsplit=1) for line in screen("status"))
+def test_status_is_a_summary(world, screen):
+    unwrapped = re.sub(r"\n +", " ", "\n".join(screen("status")))
+    lines = dict(line.split(maxsplit=1) for line in unwrapped.splitlines())
+    assert lines["operator"].endswith(world[1][-1])
     assert lines["tasks"] == "1 pending, 2 completed, 2 failed"
     assert re.fullmatch(r"[\d.]+ [MGT]B free", lines["store"])
 
