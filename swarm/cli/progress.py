@@ -164,8 +164,11 @@ class _LiveDisplay:
         self._latest_reasons: list[str] = []
         self._next_check_at = time.monotonic() + HOST_CHECK_INTERVAL_S
         console = Console(file=unwrap(sys.stderr), highlight=False)
-        live = Live(console=console, get_renderable=self._render, transient=True, redirect_stdout=False)
-        stack.enter_context(show_live(live))
+        # An automatic refresh runs in another thread, and can erase a warning that is printed at the same time.
+        self._live = Live(
+            console=console, get_renderable=self._render, auto_refresh=False, transient=True, redirect_stdout=False
+        )
+        stack.enter_context(show_live(self._live))
 
     def update(self, view: JobView) -> None:
         """Update the progress, and periodically check which hosts the job is waiting for."""
@@ -183,6 +186,7 @@ class _LiveDisplay:
             # Avoid flicker when a rate-limited host is briefly free.
             self._shown_reasons = reasons or self._latest_reasons
             self._latest_reasons = reasons
+        self._live.refresh()
 
     def _render(self) -> RenderableType:
         from rich.console import Group
