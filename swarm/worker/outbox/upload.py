@@ -63,6 +63,8 @@ BATCH_BYTES: Final = 4 * 1024 * 1024
 MIN_RESERVED_BYTES: Final = 256 * 1024
 #: The concurrency for large results, whose uploads are I/O-bound.
 MAX_CONCURRENT_UPLOADS: Final = 4
+#: How long one job's request for space may delay the small results of other jobs.
+BATCH_RESERVATION_S: Final = 3.0
 #: A task is reported as failed after the root has been unable to read this many uploads.
 MAX_UNREADABLE_ATTEMPTS: Final = 3
 #: The results that wait for room in the root's store take turns to ask for it, at this interval.
@@ -326,12 +328,17 @@ class Uploads:
         async for record in self._large:
             await self._upload_if_admitted(record)
 
-    async def _upload_if_admitted(self, *records: JournalRecord) -> None:
-        if await self._admit(*records):
+    async def _upload_if_admitted(self, *records: JournalRecord, timeout_s: float = math.inf) -> None:
+        """Upload results once they have space. After the timeout, they go on waiting among the large results."""
+        is_admitted = False
+        with trio.move_on_after(timeout_s) as scope:
+            is_admitted = await self._admit(*records)
+        if is_admitted:
             await self._upload(records)
         else:
+            queue = self._put_large if scope.cancelled_caught else self._put_waiting
             for record in records:
-                self._put_waiting.send_nowait(record)
+                queue.send_nowait(record)
 
     async def _admit(self, *records: JournalRecord) -> bool:
         """Reserve space for results of one job. If the root has none, free their slots, but keep their leases."""
@@ -352,7 +359,7 @@ class Uploads:
         others = by_job.pop(None, [])
         for group in by_job.values():
             if sum(record.size_bytes for record in group) >= MIN_RESERVED_BYTES:
-                await self._upload_if_admitted(*group)
+                await self._upload_if_admitted(*group, timeout_s=BATCH_RESERVATION_S)
             else:
                 others += group
         if others:

@@ -239,6 +239,28 @@ async def test_result_keeps_its_lease_until_the_root_has_room(
         assert (await api.until_status(task, Status.COMPLETED)).fence == fence
 
 
+async def test_a_batch_that_waits_for_a_reservation_blocks_no_other_job(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_asked, has_room = trio.Event(), trio.Event()
+
+    def record_call(**fields):
+        return JournalRecord(**fields | {"job": fields["task"]})  # only the results of calls have a job
+
+    async def reserve(_task: str, _size_bytes: int) -> bool:
+        has_asked.set()
+        await has_room.wait()
+        return True
+
+    monkeypatch.setattr("swarm.worker.outbox.upload.JournalRecord", record_call)
+    async with running_worker(tmp_path, api, ipfs, reserve_space=reserve):
+        task = api.submit(spec={"size": 300_000})
+        await has_asked.wait()
+        await api.until_status(api.submit(spec={"size": 100_000}), Status.COMPLETED)
+        has_room.set()
+        await api.until_status(task, Status.COMPLETED)
+
+
 async def test_other_reservations_delay_an_upload_for_a_minute(autojump_clock: MockClock) -> None:
     async def refuse(_path: str, _body: bytes) -> bytes:
         raise ApiError(RefusalCode.RATE_LIMITED, "ask again")
