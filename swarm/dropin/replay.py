@@ -160,9 +160,12 @@ class Replay:
         for attempt in call.attempts:
             outcomes = self._fetch(call, attempt.task)
             if outcomes is not None and outcomes.has_value(attempt.place):
-                if not self._is_local or runs.local_tasks.is_complete(attempt.task):
+                if name := self._recorder.find_replaced_input(attempt, outcomes.result):
+                    reason = f"{name} has changed"
+                elif self._is_local and not runs.local_tasks.is_complete(attempt.task):
+                    reason = "their output was not recorded"
+                else:
                     return attempt, outcomes
-                reason = "their output was not recorded"
             elif attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
                 reason = "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
         if reason is not None:

@@ -118,12 +118,17 @@ class Recorder:
         self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
 
     def record_delivered(self, task: TaskKey, position: int, result: Result) -> None:
-        outcomes = () if result.manifest is None else result.manifest.outcomes
-        read_files = [file for one in outcomes if one.environment for file in one.environment.read_files]
-        self.runs.journal.add(Delivered(task, position, tuple(read_files)))
+        self.runs.journal.add(Delivered(task, position, _list_reads(result)))
         if not self._has_results:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
+
+    def find_replaced_input(self, attempt: Attempt, result: Result) -> str | None:
+        """Return a file that a result depends on, and that the program replaced before it had seen that result."""
+        reads = () if attempt.task in self.runs.delivered else _list_reads(result)
+        with LOCK:
+            paths = self.runs.history.list_replaced_inputs(attempt.position, reads)
+        return next((_show(path) for path in paths if not is_script_or_log(path)), None)
 
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
         """Warn if a call that runs again has already appended to a file on the local swarm."""
@@ -141,6 +146,11 @@ class Recorder:
                 attempt.position, lambda path: path in local_tasks.outputs or is_script_or_log(path)
             )
         return None if name is None else _show(name)
+
+
+def _list_reads(result: Result) -> tuple[int, ...]:
+    outcomes = () if result.manifest is None else result.manifest.outcomes
+    return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
 
 
 def _show(name: bytes) -> str:

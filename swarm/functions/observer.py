@@ -209,6 +209,8 @@ class Observer:
             self._add(Kind.READ_ONLY, name)
 
     def _note_missing(self, path: Any) -> None:
+        if self._view is not None and self._view.layout.shared and find_caller() is not None:
+            self._view.note_read(path)
         name = self._name_path(path)
         if name is None or (Kind.PATH, name) in self._seen:
             return

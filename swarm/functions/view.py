@@ -85,7 +85,9 @@ class View:
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
         self._accesses: dict[str, _Access] = {}
-        self._read: list[str] = []
+        #: The files that the program's code has tried to read, in order. This class reads files too.
+        self._read: Final[dict[str, None]] = {}
+        self._is_program_running = False
         self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
@@ -113,9 +115,11 @@ class View:
         """Undo what imports do. The program has already done that on the caller's machine."""
         self.is_importing = True
         earlier = self._list_unshared()
+        self._is_program_running = True
         try:
             yield
         finally:
+            self._is_program_running = False
             self.is_importing = False
             self._restore(self._find_touched())
             self._unshared.update(self._list_unshared().items() - earlier.items())
@@ -135,13 +139,14 @@ class View:
         """Record and undo the changes of a task's call. Those of an initializer, which has no index, also stay."""
         started_ns = time.time_ns() - _TICK_NS
         self._accesses = {}
+        self._is_program_running = True
         try:
             yield
         except BaseException as exc:
             traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
             raise
         finally:
-            self._read += (path for path, access in self._accesses.items() if _Access.READ in access)
+            self._is_program_running = False
             if paths := self._find_touched():
                 self._finish_call(paths, index, started_ns)
 
@@ -152,10 +157,17 @@ class View:
         self._has_changes = False
         return os.fsencode(self._changes_file)
 
+    def note_read(self, file: Any) -> None:
+        """Note that a result may depend on a file's content, or on its absence."""
+        with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
+            path = self.layout.resolve(os.fsdecode(file))
+            if self._is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
+                self._read[path] = None
+
     def take_reads(self) -> list[str]:
         """Return the shared files that calls have tried to read since the last call of this method."""
-        paths = [path for path in dict.fromkeys(self._read) if find_root(path, self.layout.shared)]
-        self._read = []
+        paths = list(self._read)
+        self._read.clear()
         return paths
 
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
@@ -194,6 +206,8 @@ class View:
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "open":
             self._note_access(args[0], _read_flags(args[2]))
+            if not args[2] & (os.O_WRONLY | os.O_TRUNC):
+                self.note_read(args[0])
         elif event == "os.rename":
             self._note_access(args[1], _Access.WRITE)
         elif event == "os.truncate":
@@ -203,6 +217,7 @@ class View:
             self._note_access(args[0], _Access.WRITE)
         elif event == "sqlite3.connect":
             self._note_access(args[0], _Access.DATABASE)
+            self.note_read(args[0])
 
     def _note_access(self, file: Any, access: _Access) -> None:
         with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone

@@ -79,6 +79,10 @@ class History:
         for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
             for checksum in record.read_files:
                 self._first_reads.setdefault((record.position >> RUN_SHIFT, checksum), record.position)
+        #: The changes that did not count because no call was known to have read the file, with the same keys.
+        self._unread: Final[dict[tuple[int, int], Event]] = {}
+        #: Those of them whose files have turned out to be inputs, by the run.
+        self._replaced_inputs: Final[dict[int, list[Event]]] = collections.defaultdict(list)
         #: The offsets of the appends that this run has made or found, and the files to which it has appended.
         self._claimed: Final[dict[bytes, set[int]]] = collections.defaultdict(set)
         self._extended: Final[set[bytes]] = set()
@@ -183,6 +187,15 @@ class History:
                 comparison.differing.add(path)
         return next(iter(comparison.differing), None)
 
+    def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
+        """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
+        run = position >> RUN_SHIFT
+        for checksum in read_files:
+            event = self._unread.get((run, checksum))
+            if event is not None and position <= event.position:
+                self._replaced_inputs[run].append(self._unread.pop((run, checksum)))
+        return [event.path for event in self._replaced_inputs[run] if position <= event.position]
+
     def _is_unchanged(self, path: bytes, position: int) -> bool:
         events = self._by_path.get(path, [])
         count = bisect.bisect_left(events, position, key=_POSITION)
@@ -201,9 +214,11 @@ class History:
             one.author == OUTSIDE and not is_same(one) for one in events[count:]
         ):
             return False
-        first_read = self._first_reads.get((position >> RUN_SHIFT, zlib.crc32(path)), math.inf)
-        if events[count].author == PROGRAM and first_read <= events[count].position:
-            return False
+        if any(one.author == PROGRAM for one in events[count:]):
+            key = (position >> RUN_SHIFT, zlib.crc32(path))
+            if self._first_reads.get(key, math.inf) <= events[count].position:
+                return False
+            self._unread[key] = events[count]
         if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
             self.overwritten.add(path)
         return True

@@ -195,3 +195,44 @@ for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh
     for _ in range(2):
         done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
     assert (done.stdout, (caller.home / "commands.log").read_text()) == ("new\n", "a\nb\n"), done.stderr
+
+
+REPLACES_ITS_INPUT = """
+import multiprocessing, os, pathlib, sqlite3, sys
+IMPORTED = pathlib.Path("data/imported").read_text()
+def read(way):
+    if way == "imported":
+        return IMPORTED
+    if way == "missing":
+        return int(os.path.exists("data/missing"))
+    if way == "database":
+        return sqlite3.connect("data/database").execute("pragma user_version").fetchone()[0]
+    if way == "report":
+        return int(pathlib.Path("data/report").resolve().name != "report")
+    with open(f"data/{way}", "a+") as file:
+        file.seek(0)
+        text = file.read()
+    if way == "updated":
+        pathlib.Path("data/updated").write_text("other")
+    return text
+if __name__ == "__main__":
+    way = sys.argv[1]
+    pool = multiprocessing.Pool()
+    if way == "undelivered":  # as if the program had died before its result arrived
+        sys.modules["swarm.dropin.resuming"].Recorder.record_delivered = lambda *_: None
+    print(pool.apply(read, [way]))
+    database = sqlite3.connect(":memory:")
+    database.execute("pragma user_version = 1")
+    pathlib.Path("data", way).write_bytes(database.serialize() if way == "database" else b"1")
+"""
+
+
+@pytest.mark.parametrize("way", ["imported", "missing", "database", "appended", "updated", "undelivered", "report"])
+def test_every_way_to_read_a_file_makes_it_an_input(caller, way):
+    inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
+    write_files(caller.home / way, {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
+    command = ("env", "-C", way, SWARM, "python", "--files", "data", "--resume", "main.py", way)
+    first, second = caller.run(*command), caller.run(*command)
+    assert first.stdout == "0\n", first.stderr
+    expected = ("0\n", True) if way == "report" else ("1\n", False)
+    assert (second.stdout, "Reused" in second.stderr) == expected, second.stderr
