@@ -39,6 +39,7 @@ class Dependencies:
         source: Where the lock comes from, such as ``uv.lock``.
         as_files: The distributions that have no wheel, and are sent with the code instead.
         pythons: The supported versions of Python that the project allows.
+        compared: The releases that were compared with the installed ones, each with its warning, if any.
     """
 
     lock: Lock
@@ -46,6 +47,7 @@ class Dependencies:
     as_files: tuple[Distribution, ...]
     pythons: tuple[str, ...]
     warnings: tuple[str, ...]
+    compared: Mapping[Release, str | None] = attrs.field(factory=dict, eq=False)
 
     @property
     def names(self) -> frozenset[str]:
@@ -53,7 +55,10 @@ class Dependencies:
 
 
 def collect_dependencies(
-    file: Path | None, imported: Collection[Distribution], optional: Collection[Distribution]
+    file: Path | None,
+    imported: Collection[Distribution],
+    optional: Collection[Distribution],
+    earlier: Dependencies | None = None,
 ) -> Dependencies:
     """Decide how each package reaches workers.
 
@@ -61,6 +66,7 @@ def collect_dependencies(
         file: The module of the function, if that belongs to the project.
         imported: The distributions that the code imports.
         optional: Further distributions. They are locked if an index has them, and are never sent as files.
+        earlier: A result for the same bundle, whose comparisons are not repeated.
 
     Raises:
         ConfigurationError: Workers cannot get the program's packages.
@@ -68,13 +74,17 @@ def collect_dependencies(
     indexes = Indexes(Path.cwd() if file is None else file.parent)
     try:
         declared = Declaration() if file is None else read_declaration(file, indexes)
-        return _collect(declared, imported, optional, indexes)
+        return _collect(declared, imported, optional, indexes, earlier)
     except (ValueError, msgspec.ValidationError) as exc:
         raise ConfigurationError(f"the dependencies of {file} are invalid: {exc}") from None
 
 
 def _collect(
-    declared: Declaration, imported: Collection[Distribution], optional: Collection[Distribution], indexes: Indexes
+    declared: Declaration,
+    imported: Collection[Distribution],
+    optional: Collection[Distribution],
+    indexes: Indexes,
+    earlier: Dependencies | None,
 ) -> Dependencies:
     required = list_required([*imported, *_list_declared(declared)])
     if declared.source is None:
@@ -88,12 +98,15 @@ def _collect(
         releases = _resolve(declared, wanted, excluded, Resolver(indexes))
     chosen = {release.name: release for release in releases if release.applies(declared.groups)}
     unlocked = [wanted[name] for name in sorted(wanted.keys() & required.keys() - chosen.keys())]
+    warnings = [*declared.warnings, *_check_unlocked(unlocked, declared), *_check_versions(chosen, wanted)]
+    compared = _compare(chosen, wanted, indexes, {} if earlier is None else earlier.compared)
     return Dependencies(
         lock=Lock(tuple(map(Release.to_package, releases)), groups=declared.groups),
         source=declared.source or "the installed versions",
         as_files=tuple(one for one in unlocked if one.is_pure),
         pythons=_list_pythons(declared.requires_python),
-        warnings=(*declared.warnings, *_check_unlocked(unlocked, declared), *_compare(chosen, wanted, indexes)),
+        warnings=(*warnings, *filter(None, compared.values())),
+        compared=compared,
     )
 
 
@@ -146,23 +159,34 @@ def _check_unlocked(distributions: Sequence[Distribution], declared: Declaration
         yield f"Workers will lack {cause}."
 
 
-def _compare(releases: Mapping[str, Release], used: Mapping[str, Distribution], indexes: Indexes) -> Iterator[str]:
-    """Yield the differences between what workers install and what this program has."""
-    names = []
+def _check_versions(releases: Mapping[str, Release], used: Mapping[str, Distribution]) -> Iterator[str]:
+    """Yield the differences between the versions that workers install and those that this program has."""
     for name, release in sorted(releases.items()):
         if "+" in release.version:
             location = urlsplit(release.wheels[0].url).hostname or release.wheels[0].url
             yield f"PyPI does not have {name} {release.version}. Workers need the index at {location} in uv's settings."
-        if name in used and _is_same_version(release, used[name]):
-            names.append(name)
         if name in used and canonicalize_version(release.version) != canonicalize_version(used[name].version):
             yield f"Workers install {name} {release.version}, but this program has {used[name].version}."
+
+
+def _compare(
+    releases: Mapping[str, Release],
+    used: Mapping[str, Distribution],
+    indexes: Indexes,
+    known: Mapping[Release, str | None],
+) -> dict[Release, str | None]:
+    """Compare the files of each release that is installed in the same version, unless the outcome is known."""
+    installed = [one for name, one in sorted(releases.items()) if name in used and _is_same_version(one, used[name])]
+    compared = {release: known[release] for release in installed if release in known}
+    new = [release for release in installed if release not in known]
     with ThreadGroup() as threads:  # unlike an executor, this works while the program exits
-        for start in range(0, len(names), _MAX_COMPARISONS):
-            batch = names[start : start + _MAX_COMPARISONS]
-            checks = [partial(compare_release, releases[name], used[name], indexes) for name in batch]
+        for start in range(0, len(new), _MAX_COMPARISONS):
+            batch = new[start : start + _MAX_COMPARISONS]
+            checks = [partial(compare_release, release, used[release.name], indexes) for release in batch]
             futures = [threads.submit(check, "pool_compare") for check in checks]
-            yield from filter(None, (future.result() for future in futures))
+            for release, future in zip(batch, futures, strict=True):
+                compared[release] = future.result()
+    return compared
 
 
 def _is_same_version(release: Release, installed: Distribution) -> bool:

@@ -79,7 +79,8 @@ class Project:
         optional = {*distributions, *list_referenced(list_required(self.imported).values())}
         if not optional:
             return self
-        return attrs.evolve(self, dependencies=collect_dependencies(self.file, self.imported, optional))
+        dependencies = collect_dependencies(self.file, self.imported, optional, self.dependencies)
+        return attrs.evolve(self, dependencies=dependencies)
 
     def write(self, directory: Path) -> None:
         """Create the bundle in an empty directory."""

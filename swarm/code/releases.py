@@ -11,6 +11,7 @@ import re
 import ssl
 import sys
 import tempfile
+import threading
 import urllib.request
 import zipfile
 import zlib
@@ -35,6 +36,8 @@ LINUX: Final = {"sys_platform": "linux", "platform_system": "Linux"}
 #: Enough for the list of files and the metadata of most wheels.
 _TAIL_BYTES: Final = 256 * 1024
 _TIMEOUT_S: Final = 15.0
+#: Threads that read small files at the same time spend most of it competing for the GIL.
+_READING: Final = threading.Lock()
 _get_tls_context: Final = functools.cache(ssl.create_default_context)
 
 
@@ -94,7 +97,8 @@ def compare_release(release: Release, installed: Distribution, indexes: Indexes)
         theirs = indexes.remember(["contents", wheel.sha256], _Contents, lambda: _read_wheel(wheel, indexes))
     except ConfigurationError:
         return f"The index's {label} was not compared with yours, because it cannot be downloaded."
-    ours = _read_installed(installed)
+    with _READING:
+        ours = _read_installed(installed)
     if not _is_same_project(ours, theirs, installed):
         location = urlsplit(wheel.url).hostname or Path(urlsplit(wheel.url).path).parent
         raise ConfigurationError(

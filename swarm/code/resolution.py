@@ -7,6 +7,7 @@ import re
 import sys
 import tempfile
 from collections.abc import Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,15 +32,14 @@ class Resolver:
 
     def find_installed(self, names: Collection[str]) -> list[Release]:
         """Return the releases of some installed distributions, apart from those that have no wheel."""
-        pins = [f"{name}==={self._versions[name]}" for name in sorted(names) if name in self._versions]
-
-        def is_final(releases: list[Release]) -> bool:
-            """Return False if a package needs a wheel, which may be published later."""
-            missing = set(names) - {release.name for release in releases if release.has_wheel}
-            return all(list_installed()[name].is_pure for name in missing)
-
-        releases = self._indexes.remember([pins, OWN_PYTHON], list[Release], lambda: self._find_pins(pins), is_final)
-        return [release for release in releases if release.has_wheel]
+        pins = {name: f"{name}==={self._versions[name]}" for name in sorted(names) if name in self._versions}
+        find_all = partial(self._find_pins, list(pins.values()))
+        releases = self._indexes.remember([pins, OWN_PYTHON], list[Release], find_all, is_final=lambda _: True)
+        for name in sorted(pins.keys() - {release.name for release in releases}):
+            if not list_installed()[name].is_pure:  # it needs a wheel, which may have been published since
+                find_one = partial(self._find_pins, [pins[name]])
+                releases += self._indexes.remember([pins[name], OWN_PYTHON], list[Release], find_one)
+        return sorted(releases, key=lambda release: release.name)
 
     def resolve(self, requirements: Sequence[str], excluded: Collection[str], *, may_change: bool) -> list[Release]:
         """Lock requirements and their dependencies, for all platforms and as many versions of Python as possible.
@@ -71,7 +71,7 @@ class Resolver:
 
     def _find_pins(self, pins: Sequence[str]) -> list[Release]:
         try:
-            return self._compile(pins, (), (), OWN_PYTHON, "--no-deps")
+            return [release for release in self._compile(pins, (), (), OWN_PYTHON, "--no-deps") if release.has_wheel]
         except NoSolution:
             if len(pins) == 1:
                 return []

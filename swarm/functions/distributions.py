@@ -67,18 +67,19 @@ class Distribution:
     @property
     def is_from_source(self) -> bool:
         """True if it was installed from a directory or a repository, so that no index need have this version."""
-        origin = self._read_origin()
+        origin = self._origin
         return "dir_info" in origin or "vcs_info" in origin
 
     @property
     def editable_directory(self) -> Path | None:
         """The directory of its project, if it is installed in editable mode."""
-        origin = self._read_origin()
+        origin = self._origin
         if not origin.get("dir_info", {}).get("editable"):
             return None
         return Path(unquote(urlsplit(origin["url"]).path))
 
-    def _read_origin(self) -> dict[str, Any]:
+    @functools.cached_property
+    def _origin(self) -> dict[str, Any]:
         if self.read("INSTALLER").strip() == "conda":  # it records the directory in which the package was built
             return {}
         return dict(json.loads(self.read("direct_url.json") or "{}"))

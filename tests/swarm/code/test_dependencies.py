@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import shutil
 import subprocess
 import sys
 import types
@@ -10,6 +11,7 @@ import pytest
 import uv
 
 from swarm.errors import ConfigurationError
+from swarm.functions.distributions import list_installed
 from tests.package_index import Index, write_files
 from tests.swarm.code.projects import collect, install, list_paths, list_pins
 
@@ -126,6 +128,16 @@ def test_what_an_indirect_dependency_has_loaded_is_optional(project, index, monk
     monkeypatch.setitem(sys.modules, "tinymath", types.ModuleType("tinymath"))
     sys.modules["tinymath"].backend = types.ModuleType("tinyfast")
     assert "tinyfast" in list_pins(collect(project, {"job.py": "import front"}).add_optional(()))
+
+
+def test_only_a_missing_wheel_is_searched_for_again(project, index):
+    install(project, "tinymath", "1.0")
+    install(project, "native", "1.0", extra_files={"native/core.so": ""})
+    bundle = collect(project, {"job.py": "import tinymath"})
+    optional = [list_installed()["native"]]
+    assert list_pins(bundle.add_optional(optional)) == {"tinymath": "1.0"}
+    shutil.rmtree(index.directory / "tinymath")
+    assert list_pins(bundle.add_optional(optional)) == {"tinymath": "1.0"}
 
 
 def test_conflicting_versions_are_locked_as_they_are_installed(project, index):
