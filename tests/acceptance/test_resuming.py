@@ -199,10 +199,10 @@ for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh
 
 REPLACES_ITS_INPUT = """
 import multiprocessing, os, pathlib, sqlite3, sys
-IMPORTED = pathlib.Path("data/imported").read_text()
+import settings
 def read(way):
     if way == "imported":
-        return IMPORTED
+        return settings.read()
     if way == "missing":
         return int(os.path.exists("data/missing"))
     if way == "database":
@@ -230,6 +230,7 @@ if __name__ == "__main__":
 @pytest.mark.parametrize("way", ["imported", "missing", "database", "appended", "updated", "undelivered", "report"])
 def test_every_way_to_read_a_file_makes_it_an_input(caller, way):
     inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
+    inputs["settings.py"] = "def read(text=open('data/imported').read()):\n    return text\n"
     write_files(caller.home / way, {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
     command = ("env", "-C", way, SWARM, "python", "--files", "data", "--resume", "main.py", way)
     first, second = caller.run(*command), caller.run(*command)
