@@ -73,7 +73,7 @@ class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     observations: Annotated[tuple[Observation, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
     #: There were more observations than a report can hold.
     is_partial: bool = False
-    #: The CRC-32 of the paths of the first shared files that calls have tried to read through Python.
+    #: The CRC-32 of the first shared paths that calls have tried to read. A listed directory ends with a slash.
     read_files: Annotated[tuple[int, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
 
 

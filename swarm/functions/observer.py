@@ -41,6 +41,8 @@ __all__: list[str] = []
 
 #: Where libraries look for their settings and for details of the machine.
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
+#: These list the program's directory, but only look for modules and their metadata.
+_PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "pkgutil")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 _MAX_PER_DIRECTORY: Final = 5
 #: The limit on what a process remembers.
@@ -236,6 +238,8 @@ class Observer:
 
     def _note_listing(self, _entries: object, path: Any = None) -> None:
         """Note a directory that exists here, but may have more files on the caller. Libraries list ``sys.path``."""
+        if self._view is not None and get_package(next(iter_frames())) not in _PACKAGE_FINDERS:
+            self._view.note_read(path or os.curdir, is_listed=True)
         if not isinstance(path, int) and self._is_own(find_caller()):
             self._note_glob(None, "*", root_dir=path)
 

@@ -157,12 +157,12 @@ class View:
         self._has_changes = False
         return os.fsencode(self._changes_file)
 
-    def note_read(self, file: Any) -> None:
-        """Note that a result may depend on a file's content, or on its absence."""
+    def note_read(self, file: Any, *, is_listed: bool = False) -> None:
+        """Note that a result may depend on a file's content or absence, or on the names in a directory."""
         with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
             path = self.layout.resolve(os.fsdecode(file))
             if self._is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
-                self._read[path] = None
+                self._read[f"{path}/" if is_listed else path] = None
 
     def take_reads(self) -> list[str]:
         """Return the shared files that calls have tried to read since the last call of this method."""

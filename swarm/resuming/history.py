@@ -214,14 +214,25 @@ class History:
             one.author == OUTSIDE and not is_same(one) for one in events[count:]
         ):
             return False
-        if any(one.author == PROGRAM for one in events[count:]):
-            key = (position >> RUN_SHIFT, zlib.crc32(path))
-            if self._first_reads.get(key, math.inf) <= events[count].position:
-                return False
-            self._unread[key] = events[count]
+        is_replaced = any(one.author == PROGRAM for one in events[count:])
+        changes_listing = ABSENT in (seen, events[-1].identity)
+        if is_replaced and self._was_read(position >> RUN_SHIFT, events[count], changes_listing=changes_listing):
+            return False
         if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
             self.overwritten.add(path)
         return True
+
+    def _was_read(self, run: int, change: Event, *, changes_listing: bool) -> bool:
+        """Return whether a run's calls are known to have read a file before its change, and remember it if not."""
+        names = [change.path]
+        if changes_listing:
+            names.append(os.path.dirname(change.path) + b"/")
+        keys = [(run, zlib.crc32(name)) for name in names]
+        if any(self._first_reads.get(key, math.inf) <= change.position for key in keys):
+            return True
+        for key in keys:
+            self._unread[key] = max(change, self._unread.get(key, change), key=_POSITION)
+        return False
 
     def _is_restored(self, before: Sequence[Event], position: int, writer: int) -> bool:
         """Return whether the calls that had last changed a file before a position are all being repeated."""

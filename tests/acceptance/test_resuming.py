@@ -198,7 +198,7 @@ for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh
 
 
 REPLACES_ITS_INPUT = """
-import multiprocessing, os, pathlib, sqlite3, sys
+import importlib.metadata, multiprocessing, os, pathlib, sqlite3, sys
 import settings
 def read(way):
     if way == "imported":
@@ -207,7 +207,10 @@ def read(way):
         return int(os.path.exists("data/missing"))
     if way == "database":
         return sqlite3.connect("data/database").execute("pragma user_version").fetchone()[0]
+    if way == "listed":
+        return len(list(pathlib.Path("data").glob("list*")))
     if way == "report":
+        list(importlib.metadata.distributions(path=["data"]))
         return int(pathlib.Path("data/report").resolve().name != "report")
     with open(f"data/{way}", "a+") as file:
         file.seek(0)
@@ -227,7 +230,9 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("way", ["imported", "missing", "database", "appended", "updated", "undelivered", "report"])
+@pytest.mark.parametrize(
+    "way", ["imported", "missing", "listed", "database", "appended", "updated", "undelivered", "report"]
+)
 def test_every_way_to_read_a_file_makes_it_an_input(caller, way):
     inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
     inputs["settings.py"] = "def read(text=open('data/imported').read()):\n    return text\n"
