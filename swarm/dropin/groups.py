@@ -25,8 +25,8 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.resuming import Recorder
+from swarm.dropin.returned_files import Author
 from swarm.dropin.routes import Outcomes, SentPickledRoute
-from swarm.dropin.shared_files import Author
 from swarm.dropin.stragglers import Stragglers
 from swarm.errors import SwarmError
 from swarm.jobs.runner import Run

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
+from swarm.code.selection import show_path
 from swarm.content.environment import Kind
+from swarm.formatting.counts import format_list
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
 
+MAX_LISTED: Final = 10
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
 _FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
 NOTICES: Final = Notices(
@@ -20,3 +25,9 @@ NOTICES: Final = Notices(
         Kind.WRITTEN: _FILES_HINT,
     }
 )
+
+
+def list_reasons(heading: str, reasons: Mapping[str, str]) -> str:
+    return format_list(
+        heading, [f"{show_path(Path(path))}: {reason}" for path, reason in sorted(reasons.items())], MAX_LISTED
+    )

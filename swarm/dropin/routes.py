@@ -18,7 +18,7 @@ from swarm.dropin.errors import restore_exception
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.results import unpack_result
-from swarm.dropin.shared_files import Author, Returned, find_changes
+from swarm.dropin.returned_files import Author, Returned, find_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status

@@ -31,7 +31,8 @@ from swarm.content.file_archive import (
 )
 from swarm.content.layout import find_root
 from swarm.errors import MalformedInput
-from swarm.files.rules import EXECUTABLE, KEY, check_returned, is_program
+from swarm.files.returned_paths import EXECUTABLE, check_returned, is_program
+from swarm.files.rules import KEY
 from swarm.files.writing import KeptFiles, append_all, stage
 from swarm.formatting.file_names import fold
 from swarm.formatting.secrets import has_private_key

@@ -12,7 +12,7 @@ import pytest
 
 from swarm.content.file_archive import Action, Entry
 from swarm.content.manifest import Relayed
-from swarm.dropin import shared_files
+from swarm.dropin import returned_files
 from swarm.errors import SwarmError
 from swarm.files.writing import KEPT_S, KeptFiles
 from swarm.resuming.history import History
@@ -31,8 +31,8 @@ def read_tree(top):
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    monkeypatch.setattr(shared_files, "_kept", KeptFiles())
-    monkeypatch.setattr(shared_files, "_refused", {})
+    monkeypatch.setattr(returned_files, "_kept", KeptFiles())
+    monkeypatch.setattr(returned_files, "_refused", {})
     top = tmp_path / "project"
     files = {"data/a.txt": "old", "data/env/pyvenv.cfg": "", "data/tool.x": "#!/bin/sh\n", "private/b.txt": "mine"}
     write_files(top, files)
@@ -43,8 +43,8 @@ def project(tmp_path, monkeypatch):
     journal = SimpleNamespace(records=[], add=lambda _: None)
 
     def receive(*entries):
-        returned = shared_files.Returned(None, "task", Relayed(inline=b"".join(entries)), [f"{top}/data"])
-        returned.apply(0, "f", shared_files.Author(History(journal, 0, 0), 0))
+        returned = returned_files.Returned(None, "task", Relayed(inline=b"".join(entries)), [f"{top}/data"])
+        returned.apply(0, "f", returned_files.Author(History(journal, 0, 0), 0))
 
     def list_kept():
         return sorted(read_tree(tmp_path / "state").values())

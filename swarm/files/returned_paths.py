@@ -1,0 +1,64 @@
+"""Which of the shared files a worker may not change."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from typing import Final
+
+from swarm.files.rules import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_private, is_environment
+from swarm.formatting.file_names import fold, is_instruction_name
+
+__all__: list[str] = []
+
+EXECUTABLE: Final = "it could be run"
+#: A ``.pth`` file is usually a model. Python runs one only in the directories that are named here.
+_IMPORTABLE: Final = re.compile(
+    r"(?s).*\.(py[cdiowxz]?|so(\.\d+)*|dylib|dll|egg|whl|dist-info|egg-info|egg-link)|__pycache__|(site|dist)-packages"
+)
+#: Scripts, and the files from which tools take commands or packages.
+_RUNNABLE: Final = re.compile(
+    r"(?s).*\.((ba|z|fi)?sh|bat|cmd|command|desktop|exe|ps1)|(gnu)?makefile|(docker|just|snake)file|node_modules"
+    r"|(pyproject|uv|pylock)\.toml|uv\.lock|setup\.cfg|(tox|pytest)\.ini|requirements.*\.txt|package\.json"
+)
+#: Calls may create these, but an existing one is probably the caller's own code.
+_SOURCE: Final = re.compile(r"(?s).*\.(ipynb|r|rmd|qmd|jl|m|[cm]?js|rb|pl|c|cpp|h|rs|go)")
+#: The starts of scripts, and of the programs of Linux and macOS.
+_PROGRAM_STARTS: Final = (b"#!/", b"#! /", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+
+
+def is_program(start: bytes) -> bool:
+    return start.startswith(_PROGRAM_STARTS)
+
+
+def check_returned(path: str, root: str) -> str | None:
+    """Return why a worker may not change a path at or below a shared one, or None."""
+    if os.path.realpath(path) != path:
+        return "its path has a link"
+    if path in map(os.path.abspath, (*sys.path, *sys.argv[:1])) and not os.path.isdir(path):
+        return "Python could import it"
+    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path):
+        return EXECUTABLE
+    while True:
+        parent, name = os.path.split(path)
+        reason = _check_returned_name(fold(name))
+        if reason is not None and (reason, path) != (HIDDEN, root):
+            return reason
+        if is_environment(path):
+            return ENVIRONMENT
+        if path == root:
+            return None
+        path = parent
+
+
+def _check_returned_name(name: str) -> str | None:
+    if _IMPORTABLE.fullmatch(name):
+        return "Python could import it"
+    if _RUNNABLE.fullmatch(name):
+        return EXECUTABLE
+    if name in ENVIRONMENT_MARKERS:
+        return ENVIRONMENT
+    if is_instruction_name(name):
+        return "coding agents load it as instructions"
+    return check_private(name)
