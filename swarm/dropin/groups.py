@@ -11,8 +11,9 @@ import itertools
 import math
 import statistics
 import threading
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from concurrent.futures import CancelledError, Future
+from concurrent.futures.process import BrokenProcessPool
 from typing import Final
 
 import attrs
@@ -28,12 +29,11 @@ from swarm.dropin.resuming import Recorder
 from swarm.dropin.routes import Outcomes, SentPickledRoute
 from swarm.dropin.shared_files import Author
 from swarm.dropin.stragglers import Stragglers
-from swarm.errors import SwarmError
 from swarm.jobs.runner import Run
 from swarm.model import Reason, Status, TaskId
 from swarm.pool.calls import PendingCall
 from swarm.pool.dispatcher import Dispatcher
-from swarm.pool.futures import CallFuture
+from swarm.pool.futures import CallFuture, contain_callback_errors
 from swarm.pool.swarms import get_connections
 from swarm.resuming.records import TaskKey
 
@@ -141,8 +141,7 @@ class Scheduler:
 
     def add(self, calls: Sequence[Call], *, is_reserved: bool = False) -> None:
         if self._is_cancelled:
-            for call in calls:
-                call.receiver.withdraw()
+            _withdraw(calls)
         with self._lock:
             if is_reserved:
                 self._reserved -= len(calls)
@@ -172,8 +171,7 @@ class Scheduler:
             self._is_cancelled = True
             with self._lock:
                 calls = [*(call for group in self._groups for call in group.calls), *self._waiting]
-            for call in reversed(calls):
-                call.receiver.withdraw()
+            _withdraw(reversed(calls))
         self.close_soon()
         self.cancel_unwanted()
         self._advance()
@@ -225,7 +223,7 @@ class Scheduler:
                     group = self._take_group()
                     try:
                         self._send(group)
-                    except (RuntimeError, SwarmError) as exc:  # the dispatcher has stopped, or the task is too large
+                    except Exception as exc:  # noqa: BLE001 -- for example, the dispatcher has stopped
                         del self._groups[group]
                         endings.append(functools.partial(self._abandon, group.calls, exc))
                 else:
@@ -298,7 +296,10 @@ class Scheduler:
         """Return whether a finished task counts, and if so cancel the other. A copy counts only if it has completed."""
         is_completed = not (future.cancelled() or future.exception()) and future.result().status is Status.COMPLETED
         with self._lock:
-            if group.is_decided or not (is_completed or future is group.tasks[0].future):
+            if group.is_decided:
+                return False
+            is_copy = future is not group.tasks[0].future
+            if is_copy and not is_completed:  # the original may still succeed
                 return False
             group.is_decided = True
         for task in group.tasks:
@@ -316,23 +317,31 @@ class Scheduler:
             self._recorder.record_delivered(key, calls[0].position, result)
             outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
             finished = self._review(group, outcomes)
-        except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
+        except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
             self._retire(group, [])
-            self._abandon(calls, exc)
+            self._abandon(calls, _as_failure(exc))
             self._advance()
             return
         self._retire(group, [call for index, call in enumerate(calls) if index not in finished])
         self._release(finished.values())
-        if result.status is Status.COMPLETED:  # callbacks may be slow, but a failure may make other calls needless
-            self._advance()
-        for index, call in finished.items():
-            self.deliver(call, outcomes, index)
+        try:
+            if result.status is Status.COMPLETED:  # callbacks may be slow, but a failure may make other calls needless
+                self._advance()
+        finally:
+            for index, call in finished.items():
+                self.deliver(call, outcomes, index)
         self._advance()
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> None:
-        """Finish a call with the output and the outcome at an index of the task that counts."""
-        is_success, value = outcomes.read(index, Author(self._recorder.runs.history, call.id, call.map_key, is_reused))
-        call.receiver.finish(call.index, is_success, value)
+        """Finish a call with the output and the outcome at an index of the task that counts. Any error fails the call."""
+        author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
+        try:
+            is_success, value = outcomes.read(index, author)
+        except BaseException as exc:  # noqa: BLE001 -- the program's streams and classes may raise anything
+            is_success = False
+            value = _as_failure(exc)
+        with contain_callback_errors():
+            call.receiver.finish(call.index, is_success, value)
 
     def _review(self, group: Group, outcomes: Outcomes) -> dict[int, Call]:
         """Return the calls that a task has finished, by index. The others need another task."""
@@ -365,15 +374,31 @@ class Scheduler:
     def _abandon(self, calls: Sequence[Call], error: Exception) -> None:
         self._release(calls)
         for call in calls:
-            if isinstance(error, CancelledError):
-                call.receiver.cancel(call.index)
-            else:
-                call.receiver.finish(call.index, False, error)
+            with contain_callback_errors():
+                if isinstance(error, CancelledError):
+                    call.receiver.cancel(call.index)
+                else:
+                    call.receiver.finish(call.index, False, error)
 
     def _release(self, calls: Collection[Call]) -> None:
         with self._lock:
             self._finished += len(calls)
             self.held_bytes -= sum(call.size_bytes for call in calls)
+
+
+def _withdraw(calls: Iterable[Call]) -> None:
+    for call in calls:
+        with contain_callback_errors():
+            call.receiver.withdraw()
+
+
+def _as_failure(error: BaseException) -> Exception:
+    """Return the exception with which a call fails. ``SystemExit`` could end the program as if it had succeeded."""
+    if isinstance(error, Exception):
+        return error
+    failure = BrokenProcessPool(f"delivering the result raised {error!r}")
+    failure.__cause__ = error
+    return failure
 
 
 def _can_join(first: Call, other: Call) -> bool:

@@ -180,7 +180,8 @@ class _Writer:
                 text, size_bytes = codecs.utf_8_decode(data, "backslashreplace", is_last)
                 end = start + size_bytes
                 stream.write(escape_output(text) if is_terminal(stream) else text)
-            stream.flush()
+            if hasattr(stream, "flush"):  # print() needs only write()
+                stream.flush()
         except BrokenPipeError:  # a reader such as head wants no more
             pass
         except (OSError, ValueError) as exc:

@@ -206,8 +206,11 @@ class Pool(multiprocessing.pool.Pool):
             with self._delivering:
                 if self._state != TERMINATE and key in self._cache:
                     self._cache[key]._set(index, (is_success, value))
-        except (Exception, SystemExit):  # the other calls of its group must still finish
+        except BaseException:  # the other calls of its group must still finish
             logging.getLogger("swarm.pool").exception("A callback of the pool failed.")
+            result = self._cache.pop(key, None)
+            if isinstance(result, _standard.ApplyResult):  # it has its value, but is ready only after its callback
+                result._event.set()
         finally:
             self._count(-1)
 

@@ -17,7 +17,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.resuming import Recorder, count_reused, explain
 from swarm.dropin.routes import Outcomes
-from swarm.errors import ApiError, SwarmError
+from swarm.errors import ApiError
 from swarm.files.tracking import LOCK
 from swarm.jobs.runner import Run
 from swarm.model import TERMINAL, JobId, Status, TaskId
@@ -121,7 +121,7 @@ class Replay:
             with self._changed:
                 has_paused = not self._changed.wait_for(lambda: self._claims, _POLL_S)
             if has_paused and self._has_new_calls:  # the program has passed the end of the earlier runs
-                with contextlib.suppress(SwarmError):
+                with contextlib.suppress(Exception):  # those tasks only waste time, but this thread must survive
                     _earlier.cancel_unclaimed(self._client)
             with self._changed:
                 calls = [*adopted, *self._claims]
@@ -139,19 +139,21 @@ class Replay:
             _earlier.refresh(self._client)
             running = set(_earlier.running)
             while calls and not self._scheduler.is_terminated:
-                found = self._find_result(calls[0]) if calls[0].is_wanted else None
-                call = calls.popleft()
+                call = calls[0]  # after an error, it goes to the scheduler with the others
+                found = self._find_result(call) if call.is_wanted else None
                 if found is not None:
                     self._deliver(call, *found)
                 elif call.is_wanted and any(attempt.task in running for attempt in call.attempts):
                     adopted.append(call)
                 else:
                     unfinished.append(call)
+                calls.popleft()
             self._has_new_calls |= not all(call.attempts for call in unfinished)
-        except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
+        except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
             if not self._scheduler.is_terminated:
                 explain(f"their results cannot be read ({exc})", calls[0].context.route.name if calls else None)
-        self._scheduler.add([*unfinished, *calls], is_reserved=True)
+        finally:
+            self._scheduler.add([*unfinished, *calls], is_reserved=True)
         return adopted
 
     def _find_result(self, call: Call) -> tuple[Attempt, Outcomes] | None:
@@ -191,11 +193,9 @@ class Replay:
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)
             self._recorder.record_delivered(attempt.task, attempt.position, outcomes.result)
-        count_reused()
         if self._is_local:
             NOTICES.add(_LOCAL_NOTICE)
             runs.local_tasks.print_output(attempt.task, attempt.place)
-        try:
-            self._scheduler.deliver(call, outcomes, attempt.place, is_reused=True)
-        finally:
-            self._scheduler.reserve(-1)
+        count_reused()
+        self._scheduler.deliver(call, outcomes, attempt.place, is_reused=True)
+        self._scheduler.reserve(-1)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError, Future, InvalidStateError
 from typing import Any, Final, TypeVar
 
@@ -19,6 +20,7 @@ T = TypeVar("T")
 #: The future was cancelled, or its callback called ``sys.exit()``, which would end only the pool's thread.
 _IGNORED_ERRORS: Final = (InvalidStateError, SystemExit)
 
+_log = logging.getLogger("swarm.pool")
 _futures: Final[weakref.WeakSet[CallFuture[Any]]] = weakref.WeakSet()
 
 
@@ -80,14 +82,27 @@ def mark_running(future: CallFuture[T]) -> None:
             future.set_running_or_notify_cancel()
 
 
+@contextlib.contextmanager
+def contain_callback_errors() -> Iterator[None]:
+    """Log whatever the program's callbacks raise, because other futures may still have to be finished."""
+    try:
+        yield
+    except _IGNORED_ERRORS:
+        pass
+    except BaseException as exc:
+        if isinstance(exc, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
+            raise
+        _log.exception("A callback of the pool failed.")
+
+
 def succeed(future: CallFuture[T], value: T) -> None:
-    with contextlib.suppress(*_IGNORED_ERRORS):
+    with contain_callback_errors():
         future.set_result(value)
 
 
 def fail(future: CallFuture[T], error: BaseException, *, is_reported: bool = True) -> None:
     """Set a future's exception. With ``is_reported``, it is logged if nobody reads it."""
-    with contextlib.suppress(*_IGNORED_ERRORS):
+    with contain_callback_errors():
         future.set_exception(error)
     if not is_reported:
         future._is_unread = False
@@ -95,7 +110,7 @@ def fail(future: CallFuture[T], error: BaseException, *, is_reported: bool = Tru
 
 def force_cancel(future: CallFuture[T]) -> None:
     """Cancel a future. One that is running cannot be, so it gets ``CancelledError`` as its exception."""
-    with contextlib.suppress(SystemExit):
+    with contain_callback_errors():
         if not future.cancel():
             fail(future, CancelledError(), is_reported=False)
 

@@ -217,6 +217,32 @@ print([(type(error.__cause__), "ValueError" in error.__cause__.tb) for error in 
     caller.compare("-c", source)
 
 
+TEE = """
+import concurrent.futures, os, sys
+class Tee:
+    def write(self, text):
+        os.write(1, None if "fail" in text else text.encode())
+def show(text):
+    print(text)
+sys.stdout = Tee()
+with concurrent.futures.ProcessPoolExecutor(1) as executor:
+    errors = [executor.submit(show, text).exception() for text in ("first", "fail", "last")]
+sys.stdout = sys.__stdout__
+print([type(error) for error in errors])
+"""
+
+
+@pytest.mark.parametrize("options", [(), ("--local",)], ids=["sent", "local"])
+def test_a_stream_needs_no_flush_and_its_error_fails_only_one_call(caller, options):
+    caller.compare("-c", TEE, options=options)
+
+
+def test_a_callback_that_raises_leaves_its_result_ready(caller):
+    source = "import multiprocessing; print(multiprocessing.Pool().apply_async(abs, [-1], callback=len).get())"
+    done = caller.run(SWARM, "python", "-c", source)
+    assert (done.stdout, "A callback of the pool failed" in done.stderr) == ("1\n", True)
+
+
 def test_a_call_is_refused_while_the_interpreter_exits(caller):
     source = "import atexit, concurrent.futures as futures\natexit.register(futures.ProcessPoolExecutor().submit, int)"
     assert "cannot schedule new futures after interpreter shutdown" in caller.run(SWARM, "python", "-c", source).stderr

@@ -170,6 +170,18 @@ def pool(client):
     pool.shutdown(cancel_futures=True)
 
 
+def test_callbacks_that_raise_leave_no_future_waiting(pool, client):
+    def interrupt(_future):
+        raise KeyboardInterrupt
+
+    futures = [pool.submit(identity, number) for number in range(3)]
+    for future in futures:
+        future.add_done_callback(interrupt)
+    client.permits.release(3)
+    client.stream.put(SwarmError("the root has gone"))
+    assert not wait(futures, TEST_TIMEOUT_S).not_done
+
+
 def test_calls_that_accumulate_are_sent_together(pool, client):
     pool.submit(identity, 0)
     assert client.next_batch() == [0]
