@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm._compat.importer import find_moved_modules
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 find_moved_modules()
 
