@@ -35,6 +35,7 @@ from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.idle import close_idle
 from swarm.process.lazy import import_httpx
 from swarm.process.platform import supports_fork
+from swarm.process.xdg import get_xdg_home
 from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.web.agent import trusted_cas
@@ -293,7 +294,7 @@ class LocalClient(Client):
 
 def data_directory(environment: Mapping[str, str]) -> Path:
     """Return the local swarm's data directory."""
-    return Path(environment.get("XDG_DATA_HOME") or "~/.local/share").expanduser() / "task-swarm" / "local"
+    return get_xdg_home("data", environment) / "task-swarm" / "local"
 
 
 def local_swarm_exists(environment: Mapping[str, str]) -> bool:

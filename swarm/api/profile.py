@@ -17,6 +17,7 @@ import orjson
 
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.errors import ConfigurationError
+from swarm.process.xdg import get_xdg_home
 from swarm.storage.outfile import open_outfile
 from swarm.urls.canonical import is_this_machine
 
@@ -38,8 +39,7 @@ class Profile:
 def profile_path(environment: Mapping[str, str]) -> Path:
     if path := environment.get(PATH_VARIABLE):
         return Path(path).expanduser()
-    base = environment.get("XDG_CONFIG_HOME") or "~/.config"
-    return Path(base).expanduser() / "swarm" / "profile.json"
+    return get_xdg_home("config", environment) / "swarm" / "profile.json"
 
 
 def roots_path(environment: Mapping[str, str]) -> Path:

@@ -19,6 +19,7 @@ import msgspec
 import uv
 
 from swarm.errors import ConfigurationError
+from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
@@ -81,7 +82,7 @@ class Indexes:
 
 
 def get_cache_file(section: str, key: object) -> Path:
-    home = Path(os.path.expanduser(os.environ.get("XDG_CACHE_HOME") or "~/.cache"))
+    home = get_xdg_home("cache")
     digest = hashlib.sha256(json.dumps(key, sort_keys=True).encode()).hexdigest()
     return home / "task-swarm" / section / f"{digest}.json"
 
@@ -136,11 +137,7 @@ def _list_uv_files(directory: Path) -> Iterator[Path]:
     elif not os.environ.get("UV_NO_CONFIG"):
         for parent in dict.fromkeys((directory, *directory.parents, Path.cwd(), *Path.cwd().parents)):
             yield from (parent / "uv.toml", parent / "pyproject.toml")
-        yield from (_get_config_home() / "uv/uv.toml", Path("/etc/xdg/uv/uv.toml"), Path("/etc/uv/uv.toml"))
-
-
-def _get_config_home() -> Path:
-    return Path(os.path.expanduser(os.environ.get("XDG_CONFIG_HOME") or "~/.config"))
+        yield from (get_xdg_home("config") / "uv/uv.toml", Path("/etc/xdg/uv/uv.toml"), Path("/etc/uv/uv.toml"))
 
 
 def _resolve_paths(name: str, value: Any, directory: Path) -> Any:
@@ -176,7 +173,7 @@ def _add_pip_indexes(settings: dict[str, Any]) -> None:
 def _read_pip_options() -> dict[str, str]:
     files = [
         *("/etc/xdg/pip/pip.conf", "/etc/pip.conf", "~/.pip/pip.conf", "~/Library/Application Support/pip/pip.conf"),
-        *(f"{_get_config_home()}/pip/pip.conf", f"{sys.prefix}/pip.conf", os.environ.get("PIP_CONFIG_FILE", "")),
+        *(f"{get_xdg_home('config')}/pip/pip.conf", f"{sys.prefix}/pip.conf", os.environ.get("PIP_CONFIG_FILE", "")),
     ]
     parser = configparser.RawConfigParser()
     try:

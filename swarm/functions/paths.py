@@ -15,6 +15,7 @@ from pathlib import Path, PurePath
 
 from swarm.errors import MalformedInput
 from swarm.functions.messages import Privacy
+from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
@@ -58,7 +59,7 @@ def check_path(path: PurePath, *, privacy: Privacy, is_same_user: bool) -> None:
 
 
 def _get_key_path() -> Path:
-    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "swarm" / "path.key"
+    return get_xdg_home("config").expanduser() / "swarm" / "path.key"  # without a home, this raises RuntimeError
 
 
 def _create_key(path: Path) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarm.errors import SwarmError
+from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
@@ -20,7 +21,7 @@ POLL_INTERVAL_S: Final = 0.05
 
 def state_directory(environment: Mapping[str, str]) -> Path:
     """Return the directory that holds the records of unfinished runs."""
-    return Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser() / "swarm"
+    return get_xdg_home("state", environment) / "swarm"
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarm.model import TaskId
+from swarm.process.xdg import get_xdg_home
 from swarm.storage.scratch import DiskSet, ScratchDatabase
 
 __all__ = ["Spool", "spool_directory"]
@@ -32,7 +33,7 @@ _TASK_CHARS: Final = 36
 
 def spool_directory(environment: Mapping[str, str]) -> Path:
     """Return the directory for spools and temporary files, after deleting abandoned ones."""
-    base = Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser() / "swarm" / "outputs"
+    base = get_xdg_home("state", environment) / "swarm" / "outputs"
     base.mkdir(parents=True, exist_ok=True, mode=0o700)
     for old in base.iterdir():
         with contextlib.suppress(FileNotFoundError):
