@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.code.packing import Project
-from swarm.code.selection import show_path
 from swarm.code.usage import OWN_DISTRIBUTION, find_distribution
 from swarm.content.environment import (
     HOME,
@@ -28,6 +27,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.formatting.paths import show_path
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
 

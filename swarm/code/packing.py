@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import sys
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +26,7 @@ from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, find_p
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules, resolve_import
 from swarm.functions.source import iter_running_nodes
+from swarm.privacy.variables import list_words
 
 __all__: list[str] = []
 
@@ -82,6 +83,11 @@ class Project:
         dependencies = collect_dependencies(self.file, self.imported, optional, self.dependencies)
         return attrs.evolve(self, dependencies=dependencies)
 
+    def list_words(self) -> set[str]:
+        """Return the words with which the modules may name an environment variable."""
+        sources = (content for path, content in self.contents.items() if path.suffix == ".py")
+        return list_words(b" ".join(sources).decode(errors="replace"))
+
     def write(self, directory: Path) -> None:
         """Create the bundle in an empty directory."""
         (directory / LOCK_FILE).write_bytes(msgspec.json.encode(self.dependencies.lock))
@@ -96,17 +102,23 @@ class Project:
             target.write_bytes(content)
 
 
-def collect_project(locations: Sequence[Location], included: Sequence[Path], script: Path | None = None) -> Project:
+def collect_project(
+    locations: Sequence[Location],
+    included: Sequence[Path],
+    script: Path | None = None,
+    is_shared: Callable[[Path], bool] = lambda _: False,
+) -> Project:
     """Select the files and packages that some functions need.
 
-    The first function's module declares the packages, unless there is a ``script``. That is not sent.
+    The first function's module declares the packages, unless there is a ``script``. That is not sent. See
+    ``Selection`` for ``is_shared``.
 
     Raises:
         ConfigurationError: The code cannot be sent.
         OSError: A file cannot be read.
     """
     with contextlib.ExitStack() as resources:
-        selection = Selection(Ignores(resources))
+        selection = Selection(Ignores(resources), is_shared)
         modules = _select_modules(locations, included, selection)
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import errno
+import functools
 import os
 import re
-from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -14,18 +14,18 @@ from swarm.code.bundle import MAX_BUNDLE_BYTES
 from swarm.code.ignores import Ignores
 from swarm.content.trees import measure_member
 from swarm.errors import ConfigurationError
-from swarm.formatting.counts import format_list
-from swarm.formatting.secrets import is_credential_name, is_key_file
+from swarm.formatting.paths import show_path
+from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import Distribution
 from swarm.functions.imports import Module
+from swarm.privacy.files import Decision, decide_file, describe_decisions
+from swarm.privacy.known import list_secrets
+from swarm.privacy.names import CREDENTIALS, HIDDEN, KEY, OWN_KEY, is_data_directory
 
 __all__: list[str] = []
 
-_HIDDEN: Final = "it is hidden"
-_KEY: Final = "it looks like a key"
 _IGNORED: Final = "Git ignores it"
-_CREDENTIALS: Final = "it may have credentials"
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
 _INCLUDE_HINT: Final = "If it has no secrets, add it to Git, or name it in Pool(include=[...])."
@@ -39,13 +39,18 @@ class Selection:
 
     Hidden files, keys and ignored files stay behind. Released programs need the exceptions in ``_check_named``.
 
+    Args:
+        is_shared: Returns whether a path is sent anyway, as one of a drop-in's shared files.
+
     Attributes:
         files: The source of each path in the code directory.
     """
 
-    def __init__(self, ignores: Ignores) -> None:
+    def __init__(self, ignores: Ignores, is_shared: Callable[[Path], bool]) -> None:
         self.files: Final[dict[Path, Path]] = {}
         self._ignores: Final = ignores
+        self._is_shared: Final = is_shared
+        self._decide: Final = functools.cache(functools.partial(decide_file, known=list_secrets()))
         self._packages: Final[set[Path]] = set()
         self._size_bytes = 0
         #: The reason for each file that stays behind, or that is sent although it may be private.
@@ -55,7 +60,7 @@ class Selection:
 
     def list_warnings(self) -> Iterator[str]:
         sent = set(self.files.values())
-        lines = defaultdict(list)
+        decisions = {file: Decision(True, reason) for file, reason in self._doubtful.items()}
         for file, reason in self._left_out.items():
             if file in sent:
                 continue
@@ -63,11 +68,8 @@ class Selection:
                 hint = _INCLUDE_HINT if reason == _IGNORED else _ARGUMENT_HINT
                 yield f"The code imports {show_path(file)}, which is not sent, because {reason}.\n{hint}"
             else:
-                lines["These files are not sent:"].append(f"{show_path(file)}: {reason}")
-        for file, reason in self._doubtful.items():
-            lines["These files are sent, and workers' owners can read them:"].append(f"{show_path(file)}: {reason}")
-        for heading, items in lines.items():
-            yield format_list(heading, items)
+                decisions[file] = Decision(False, reason)
+        yield from describe_decisions(decisions)
 
     def add_module(self, module: Module, *, is_required: bool) -> None:
         """Add a module. A package is added whole, because it may import its modules by computed names."""
@@ -101,7 +103,7 @@ class Selection:
         if root is None:
             raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
         reason = self._check_named(source, root)
-        if reason == _IGNORED and source.suffix == ".py" and not is_key_file(source):
+        if reason is not None and source.is_file():  # the user has named it by itself
             self._doubtful[source] = reason
         elif reason is not None:
             raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
@@ -115,9 +117,9 @@ class Selection:
             if reason := self._check(root / path, root):
                 self._left_out[root / path] = reason
             elif is_credential_name(path.name) and (distribution.is_from_source or path.suffix != ".py"):
-                self._left_out[root / path] = _CREDENTIALS
+                self._left_out[root / path] = CREDENTIALS
             elif (root / path).is_file():
-                self._add(path, root / path)
+                self._add(path, root / path, root if distribution.is_from_source else None)
         self.add_metadata(distribution)
 
     def add_metadata(self, distribution: Distribution) -> None:
@@ -128,11 +130,21 @@ class Selection:
 
     def _check(self, path: Path, root: Path) -> str | None:
         """Return why a path below a project's directory must not be sent, or None. A link's target counts too."""
+        reason = self._find_reason(path, root)
+        if reason is not None and self._is_shared(path):
+            self._doubtful[path] = reason
+            return None
+        return reason
+
+    def _find_reason(self, path: Path, root: Path) -> str | None:
         target = path.resolve()
         if _is_hidden(path, root) or _is_hidden(target, root.resolve()):
-            return _HIDDEN
-        if any(map(is_key_file, {path, target})):
-            return _KEY
+            return HIDDEN
+        if is_data_directory(str(path)):
+            return OWN_KEY
+        for decision in map(self._decide, filter(Path.is_file, {path, target})):
+            if not decision.is_sent:
+                return decision.reason
         if not _GENERATED.fullmatch(path.name) and any(self._ignores.is_ignored(one, root) for one in {path, target}):
             return _IGNORED
         return None
@@ -140,7 +152,8 @@ class Selection:
     def _check_named(self, path: Path, root: Path) -> str | None:
         """Check a file that the program imports or includes by name. If 0.3.0 sent it, it only causes a warning."""
         reason = self._check(path, root)
-        if reason not in (_KEY, _IGNORED) or (reason == _KEY and path.suffix != ".py"):
+        is_module_with_key = reason in (KEY, OWN_KEY) and path.suffix == ".py"
+        if reason is None or not (reason == _IGNORED or is_module_with_key):
             return reason
         for one in (path, path.resolve()):
             if self._ignores.matches_ignore_file(one) and self._ignores.is_ignored(one, root):
@@ -165,7 +178,7 @@ class Selection:
             elif path.is_dir():
                 yield from self._walk(path, root, is_source=is_source)
             elif is_source and is_credential_name(path.name):
-                self._left_out[path] = _CREDENTIALS
+                self._left_out[path] = CREDENTIALS
             else:
                 yield path
 
@@ -180,15 +193,12 @@ class Selection:
             raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
         if root is None:
             return
-        if is_credential_name(source.name) or (source.suffix != ".py" and any(map(is_credential_name, path.parts))):
-            self._doubtful.setdefault(source, _CREDENTIALS)
+        if reason := self._decide(source).reason:
+            self._doubtful.setdefault(source, reason)
+        if source.suffix != ".py" and any(map(is_credential_name, path.parts)):
+            self._doubtful.setdefault(source, CREDENTIALS)
         if not source.resolve().is_relative_to(root.resolve()):
             self._doubtful.setdefault(source, f"it links to {source.resolve()}")
-
-
-def show_path(path: Path) -> str:
-    """Return a path for a message. It is relative if it is below the working directory."""
-    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
 
 
 def _is_hidden(path: Path, root: Path) -> bool:

@@ -56,6 +56,8 @@ class Kind(enum.StrEnum):
     PLUGINS = "plugins"
     #: An environment variable that was read, as ``stamp_variable`` describes it, or a prefix followed by ``*``.
     VARIABLE = "variable"
+    #: A library has gone through all variables while some were withheld. The name is empty.
+    ALL_VARIABLES = "all_variables"
     #: A file that a call has left on the worker.
     WRITTEN = "written"
     #: A path that a call could not create, change or remove.

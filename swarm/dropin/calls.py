@@ -58,10 +58,10 @@ class Context:
     route: PickledRoute
     function: Part
     state: int
-    layers: tuple[bytes | InputFile, ...]
+    layers: tuple[Part, ...]
     updates: tuple[bytes | InputFile, ...]
     own_modules: tuple[str, ...] | None
-    initializer: Draft | None
+    initializer: Context | None
     max_calls_per_child: int | None
     #: The digest of everything but the arguments and files on which the results depend.
     fingerprint: bytes
@@ -202,7 +202,8 @@ def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None, 
     route = context.route.refresh()
     data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
     sources = [part.source for part in positions]
-    args = (sources, data, context.state, context.layers, context.own_modules, route.may_pickle, limit_s)
+    layers = tuple(layer.source for layer in context.layers)
+    args = (sources, data, context.state, layers, context.own_modules, route.may_pickle, limit_s)
     options: dict[str, object] = {}
     if context.updates:
         options["updates"] = context.updates
@@ -212,7 +213,7 @@ def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None, 
         definition=context.definition,
         route=route,
         arguments=route.encode_arguments(args, options),
-        initializer=context.initializer,
+        initializer=None if context.initializer is None else draft_group(context.initializer, [], None),
         max_calls_per_child=context.max_calls_per_child,
         summary=_summarize(calls) if calls else None,
     )

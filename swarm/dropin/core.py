@@ -21,9 +21,10 @@ from swarm.code.packing import ARGUMENT_READERS
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.dropin import runner
-from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series, draft_group
+from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series
 from swarm.dropin.fingerprints import list_dependencies
 from swarm.dropin.groups import Scheduler
+from swarm.dropin.local_fallback import LocalFallback
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
@@ -78,10 +79,11 @@ class Core:
         self._sender: Sender | None = None
         self._files = Version()
         self._state_number = 0
+        self._options: Final = options
         self.refresh()
-        self._dispatcher: Final = Dispatcher(self._place, functools.partial(_open_session, self._place))
-        self.scheduler: Final = Scheduler(self._place, self._dispatcher, self._recorder)
-        self._dispatcher.on_poll = self.scheduler.poll
+        dispatcher, scheduler = _start_job(self._place, self._recorder)
+        self._dispatcher: Final = dispatcher
+        self.scheduler: Final = scheduler
         weakref.finalize(self, close_in_process, os.getpid(), self.scheduler.close_soon).atexit = False
         _jobs[self.scheduler] = is_awaited
 
@@ -89,7 +91,7 @@ class Core:
         """Let later calls see the program's globals as they are now."""
         self._state = State(self._place.check, has_options=self._processes.context is not None)  # loky sends none
         self._state_number += 1
-        self._layers: list[bytes | InputFile] = []
+        self._layers: list[Part] = []
         self._settings = self._place.read_settings()
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
         self._fingerprint = b""
@@ -97,6 +99,14 @@ class Core:
         self._has_arguments = False
         self._initializer = None
         self._error: BaseException | None = None
+        if isinstance(self._place, OtherMachines):
+            self._prepare_fallback(self._place)
+
+    def release(self) -> None:
+        """Let go of the program's globals. There can be no further calls until ``refresh``."""
+        with self._lock:
+            self._state.release()
+            self._error = RuntimeError("cannot schedule new futures after shutdown")
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
@@ -153,6 +163,7 @@ class Core:
 
     def close(self, *, wait: bool, cancel: bool = False) -> None:
         """Accept no more calls. With ``cancel``, cancel those that have not started."""
+        self.release()
         self.scheduler.close(cancel=cancel)
         if wait:
             self.scheduler.wait()
@@ -163,6 +174,14 @@ class Core:
             self._recorder.runs.is_interrupted = True
         self.scheduler.terminate()
         self.scheduler.wait()
+        self.release()
+
+    def _prepare_fallback(self, place: OtherMachines) -> None:
+        """Let calls that need a withheld variable run on this machine, unless the job must have particular workers."""
+        is_allowed = not (self._is_metered or self._options.job.labels)
+        if is_allowed and place.fallback is None and place.variables.withheld:
+            local = ThisMachine(self._processes, self._options, self._recorder.runs)
+            place.fallback = LocalFallback(local, functools.partial(_start_local_job, self._recorder))
 
     def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
         self._error = reason
@@ -193,6 +212,7 @@ class Core:
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
                 failures[index] = exc
                 continue
+            self._update_state(function)  # the bundle's notices cover the shared files that it has
             self._send_files(series, (function, args, kwargs))
             context = self._find_context(function, parts[0])
             size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
@@ -225,8 +245,7 @@ class Core:
         if self._tracker is None:
             return
         if self._sender is None and isinstance(self._place, OtherMachines):
-            self.count_processes()  # nothing is sent without both consents
-            self._sender = Sender(self._tracker, self._get_run())
+            self._sender = Sender(self._tracker, self._get_run(), self._place.list_sent_code)
         with LOCK:
             changed = self._tracker.find_changes(series.key, arguments)
             self._recorder.observe_files(self._tracker, changed)
@@ -235,13 +254,15 @@ class Core:
             self._files = version
             self._contexts.clear()
 
-    def _find_context(self, function: object, part: Part) -> Context:
-        """Return the context of a call that has just been pickled. It is a new one if the call needs more state."""
+    def _update_state(self, function: object) -> None:
+        """Send the code and the globals that a call needs, which has just been pickled."""
         if self._measure != self._state.measure():
             self._contexts.clear()
             self._send_state(name_function(function))
             self._fingerprint = self._define(name_function(function))
             self._measure = self._state.measure()
+
+    def _find_context(self, function: object, part: Part) -> Context:
         if part not in self._contexts:
             self._contexts[part] = self._create_context(function, part, tuple(sorted(self._state.own_modules)))
         return self._contexts[part]
@@ -260,9 +281,7 @@ class Core:
     def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
         initializer = None
         if self._initializer is not None and own_modules is not None:
-            initializer = draft_group(
-                self._create_context(self._processes.initializer, self._initializer, None), [], None
-            )
+            initializer = self._create_context(self._processes.initializer, self._initializer, None)
         return Context(
             definition=self._definition,
             route=self._place.find_route(name_function(function), self._state, self._get_run(), self._files.snapshot),
@@ -291,7 +310,7 @@ class Core:
         initializer: Any = self._processes.initializer
         try:
             return state.pickle_part((functools.partial(initializer, *self._processes.initargs), None)).data
-        except NeedsThisMachine:
+        except (NeedsThisMachine, ConfigurationError):
             raise
         except Exception as exc:  # a fork would not have to pickle it
             raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
@@ -309,14 +328,16 @@ class Core:
             step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
             self._place.check(step, "the command line")
             self._unsent.append(Layer(step, ["sys.argv"], []))
+        self.count_processes()  # nothing is sent without both consents
+        self._place.find_route(name, self._state, self._get_run())  # nor are the globals of a withheld module
+        if variables := self._place.release_variables(self._state):
+            self._unsent.insert(0, variables)  # modules read them on import
         if self._unsent:
-            self.count_processes()  # nothing is sent without both consents
-            self._place.find_route(name, self._state, self._get_run())  # nor are the globals of a withheld module
             for layer in self._unsent:
                 self._place.announce(layer, self._state)
             part = self._parts.find(b"".join(layer.data for layer in self._unsent), lambda _: None)
             self._upload(part, _MAX_INLINE_LAYER_BYTES)
-            self._layers.append(part.source)
+            self._layers.append(part)
             self._unsent = []
 
     def _share(self, parts: Sequence[Part], *, is_full: bool) -> int:
@@ -331,9 +352,23 @@ class Core:
 
     def _upload(self, part: Part, max_inline_bytes: int) -> None:
         if isinstance(part.source, bytes) and len(part.source) > max_inline_bytes:
+            if self._place.fallback is not None:
+                self._place.fallback.keep(part, part.source)
             run = self._get_run()
             ref = run.client.upload_input(run.job, part.source)
             part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
+
+
+def _start_job(place: OtherMachines | ThisMachine, recorder: Recorder) -> tuple[Dispatcher, Scheduler]:
+    dispatcher = Dispatcher(place, functools.partial(_open_session, place))
+    scheduler = Scheduler(place, dispatcher, recorder)
+    dispatcher.on_poll = scheduler.poll
+    return dispatcher, scheduler
+
+
+def _start_local_job(recorder: Recorder, place: ThisMachine) -> tuple[Scheduler, Run]:
+    dispatcher, scheduler = _start_job(place, recorder)
+    return scheduler, dispatcher.connected.result().run
 
 
 def _open_session(place: OtherMachines | ThisMachine, resources: ExitStack) -> Session:

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.code.packing import ARGUMENT_READERS
-from swarm.code.selection import show_path
 from swarm.content.calls import Location
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.state import State
+from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.functions.imports import Module, list_modules
 from swarm.resuming.records import identify
@@ -53,7 +53,8 @@ def list_dependencies(
         ),
     }
     values |= {description: settings[name] for name, description in _SETTINGS.items()}
-    values |= {f"the variable {name}": value for name, value in settings["variables"].items()}
+    variables = place.variables.eligible if isinstance(place, OtherMachines) else settings["variables"]
+    values |= {f"the variable {name}": value for name, value in variables.items()}
     if not ARGUMENT_READERS.isdisjoint(state.names):
         values["the command line"] = sys.argv
     if place.is_fork:

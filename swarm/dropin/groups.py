@@ -29,6 +29,7 @@ from swarm.dropin.resuming import Recorder
 from swarm.dropin.returned_files import Author
 from swarm.dropin.routes import Outcomes, SentPickledRoute
 from swarm.dropin.stragglers import Stragglers
+from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
 from swarm.model import Reason, Status, TaskId
 from swarm.pool.calls import PendingCall
@@ -131,6 +132,9 @@ class Scheduler:
         self._paces: Final[dict[str, Pace]] = collections.defaultdict(Pace)
         self._is_closed = False
         self.is_terminated = False
+        #: A withheld variable that each function has looked for. A worker of 0.4.0 reports that only once.
+        self._missed: Final[dict[str, str]] = {}
+        self._moved: Final[dict[Call, None]] = {}
 
     def reserve(self, count: int) -> None:
         """Keep the job open for calls that may be added later. A negative count gives that up."""
@@ -170,7 +174,7 @@ class Scheduler:
         if cancel:
             self._is_cancelled = True
             with self._lock:
-                calls = [*(call for group in self._groups for call in group.calls), *self._waiting]
+                calls = [*(call for group in self._groups for call in group.calls), *self._moved, *self._waiting]
             _withdraw(reversed(calls))
         self.close_soon()
         self.cancel_unwanted()
@@ -184,7 +188,7 @@ class Scheduler:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
         with self._lock:
             self.is_terminated = True
-            is_unfinished = bool(self._groups or self._waiting)
+            is_unfinished = bool(self._groups or self._waiting or self._moved)
         if is_unfinished:
             self._dispatcher.abort()
         self.close()
@@ -219,6 +223,8 @@ class Scheduler:
             while self._waiting:
                 if self.is_terminated or not self._waiting[0].is_wanted:
                     endings.append(functools.partial(self._abandon, [self._waiting.popleft()], CancelledError()))
+                elif self._waiting[0].context.route.name in self._missed:
+                    endings.append(functools.partial(self._move, self._take_missing()))
                 elif self._has_room():
                     group = self._take_group()
                     try:
@@ -228,10 +234,42 @@ class Scheduler:
                         endings.append(functools.partial(self._abandon, group.calls, exc))
                 else:
                     break
-            if self._is_closed and not self._groups and not self._reserved:
+            if self._is_closed and not (self._groups or self._reserved or self._moved):
                 self._dispatcher.close()
         for end in endings:
             end()
+
+    def _take_missing(self) -> list[Call]:
+        """Take the first waiting calls, as long as they have the same function."""
+        name = self._waiting[0].context.route.name
+        calls = list(itertools.takewhile(lambda call: call.context.route.name == name, self._waiting))
+        for _ in calls:
+            self._waiting.popleft()
+        self._moved.update(dict.fromkeys(calls))
+        return calls
+
+    def _move(self, calls: Sequence[Call]) -> None:
+        """Let calls that need a withheld variable run on this machine, or fail them."""
+        name = calls[0].context.route.name
+        try:
+            if self._place.fallback is None:
+                raise ConfigurationError(
+                    f"{name}() needs the variable {self._missed[name]}, which may be secret and was not sent",
+                    hint=f"use swarm python --env {self._missed[name]}, or env=[{self._missed[name]!r}]",
+                )
+            self._place.fallback.add(calls, self._missed[name], self._end_moved)
+        except Exception as exc:  # noqa: BLE001 -- no call may be left waiting
+            NOTICES.add(f"Calls of {name}() failed:\n  {exc}")  # the program may ignore exceptions
+            self._abandon(calls, exc)
+            self._end_moved(*calls)
+        else:
+            self._release(calls)
+
+    def _end_moved(self, *calls: Call) -> None:
+        with self._lock:
+            for call in calls:
+                del self._moved[call]
+        self._advance()
 
     def _has_room(self) -> bool:
         if self._place.size == 1 and self._groups and len(next(reversed(self._groups)).calls) > 1:
@@ -333,7 +371,7 @@ class Scheduler:
         self._advance()
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> None:
-        """Finish a call with the output and the outcome at an index of the task that counts. Any error fails the call."""
+        """Finish a call with the output and the outcome at an index of the task that counts, or with any error."""
         author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
         try:
             is_success, value = outcomes.read(index, author)
@@ -348,6 +386,10 @@ class Scheduler:
         calls = group.calls
         result = outcomes.result
         route = group.tasks[0].route
+        if variable := calls[0].context.route.find_missed_variable(result):
+            self._missed.setdefault(route.name, variable)
+        if route.name in self._missed:
+            return {}
         if outcomes.count:
             finished = dict(enumerate(calls[: outcomes.count]))
             self._paces[route.name].record(len(calls), len(finished), outcomes.took_s)

@@ -69,6 +69,11 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if self._core is not None and self._key is not None:  # otherwise, it would undo the initializer's work
             self._core.refresh()
 
+    def stop_call(self) -> None:
+        self._series = None  # it holds the last arguments
+        if self._core is not None and self._key is not None:
+            self._core.release()
+
     def compute_batch_size(self) -> int:
         if self._core is None or self._workers is not None:
             return int(super().compute_batch_size())

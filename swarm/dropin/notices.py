@@ -6,22 +6,23 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from swarm.code.selection import show_path
 from swarm.content.environment import Kind
 from swarm.formatting.counts import format_list
+from swarm.formatting.paths import show_path
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
 
 MAX_LISTED: Final = 10
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
+VARIABLE_HINT: Final = "To send a variable, use swarm python --env NAME, or env=[NAME]."
 _FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
 NOTICES: Final = Notices(
     {
         Kind.MODULE: "Import them by name in the function.",
         Kind.PATH: _FILES_HINT,
         Kind.READ_ONLY: _FILES_HINT,
-        Kind.VARIABLE: "To send one, use swarm python --env NAME, or env=[NAME].",
+        Kind.VARIABLE: VARIABLE_HINT,
         Kind.WRITTEN: _FILES_HINT,
     }
 )

@@ -7,30 +7,34 @@ import math
 import os
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import attrs
 
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, Location, SentCode
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
-from swarm.content.layout import LAYOUT_LABEL
+from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.manifest import ContentRef
 from swarm.dropin import runner
+from swarm.dropin.calls import Call
 from swarm.dropin.logs import describe_logging
-from swarm.dropin.notices import LOCAL_HINT, NOTICES
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
 from swarm.dropin.options import Options
 from swarm.dropin.output import OutputRelay
-from swarm.dropin.restrictions import NeedsThisMachine, SecretCheck
+from swarm.dropin.parts import Part
+from swarm.dropin.restrictions import NeedsThisMachine
 from swarm.dropin.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
-from swarm.dropin.settings import list_variables, read_settings
+from swarm.dropin.settings import pickle_variables, read_settings
 from swarm.dropin.state import Layer, State
 from swarm.dropin.stragglers import Stragglers
 from swarm.errors import ConfigurationError
+from swarm.files.listing import is_shared
 from swarm.files.rules import build_layout
 from swarm.formatting import shell
+from swarm.formatting.secrets import is_secret_variable
 from swarm.functions.imports import resolve_import
 from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
@@ -38,6 +42,9 @@ from swarm.pool.routes import format_worker_command
 from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
+from swarm.privacy.known import list_settings
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.variables import Variables, list_variables
 from swarm.process.platform import count_cores
 from swarm.resuming.runs import STARTED_NS, Runs
 from swarm.resuming.witness import run_witnessed
@@ -52,6 +59,16 @@ INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
 
 
+class Fallback(Protocol):
+    """The runner of the calls that need a withheld variable."""
+
+    def keep(self, part: Part, data: bytes) -> None: ...
+
+    def add(self, calls: Sequence[Call], variable: str, on_finished: Callable[[Call], None]) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class OtherMachines(SharedSwarm):
     """The workers of a shared swarm. A pool's count of processes describes one machine.
 
@@ -62,6 +79,8 @@ class OtherMachines(SharedSwarm):
         size: The number of calls that can run at once, or 0 until that is known.
         round_trip_s: The time of the quickest request to the root.
         stragglers: None if calls are never copied.
+        variables: The program's variables when its settings were last read.
+        fallback: None if no variable is withheld, or if calls may not run on this machine.
     """
 
     is_fork = False
@@ -69,6 +88,7 @@ class OtherMachines(SharedSwarm):
     size = 0
     round_trip_s = math.inf
     is_drop_in = True
+    variables: Variables
 
     def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
         super().__init__(processes, options.client, os.environ)
@@ -82,27 +102,47 @@ class OtherMachines(SharedSwarm):
         self.hash_seed: Final = runs.hash_seed
         self.layout: Final = build_layout(options.files)
         self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if options.files else (_PYTHON_LABEL,)
-        self._variables: Final = options.variables
+        self.fallback: Fallback | None = None
+        self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
+        #: The words of the bundle's modules.
+        self._words: set[str] | None = None
         self._modules: Final[set[str]] = set()
         self._code: tuple[Project, Bundle] | None = None
         self._relay: OutputRelay | None = None
 
+    def stop_processes(self, *, is_graceful: bool) -> None:
+        if self.fallback is not None:
+            self.fallback.close()
+
     def check(self, data: bytes, subject: str) -> None:
-        self._secrets.check(data, subject)
+        if findings := self._secrets.check(data, subject):
+            NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
 
     def read_settings(self) -> dict[str, Any]:
-        self._secrets = SecretCheck(self._variables)
-        variables = {
-            name: value for name, value in list_variables(self._variables).items() if self._secrets.is_public(value)
-        }
-        self._sent_variables = sorted(variables)
-        return read_settings(variables) | {"logging": describe_logging()}
+        named = self._named_variables
+        self._secrets = SecretCheck(named)
+        values = list_variables(named, os.environ)
+        self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
+        withheld = {name: name in self.variables.private for name in self.variables.withheld}
+        return read_settings(self.variables.sent) | {"logging": describe_logging(), "withheld": withheld}
+
+    def release_variables(self, state: State) -> Layer | None:
+        """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""
+        if not self.variables.private or self._code is None:
+            return None
+        if self._words is None:
+            self._words = self._code[0].list_words()
+        released = self.variables.add_words(self._words | state.words)
+        return Layer(pickle_variables(released), [], []) if released else None
 
     def announce(self, layer: Layer, state: State) -> None:
         """Say what a layer has, before it is sent."""
-        NOTICES.add_names("Sending these environment variables", self._sent_variables)
-        NOTICES.add_names("These environment variables are not set", sorted({*self._variables} - {*os.environ}))
+        NOTICES.add_names("Sending these environment variables", sorted(self.variables.sent))
+        if withheld := sorted(self.variables.withheld):
+            NOTICES.add_names("These environment variables may be secret, and stay here", withheld)
+            NOTICES.add(VARIABLE_HINT)
+        NOTICES.add_names("These environment variables are not set", sorted({*self._named_variables} - {*os.environ}))
         NOTICES.add_names("Sending these globals", layer.sent)
         NOTICES.add_names(
             "These globals cannot be pickled, so workers have them as after an import, without later changes",
@@ -164,7 +204,8 @@ class OtherMachines(SharedSwarm):
         """Return a function's route. It has a new bundle if the pickles need further modules."""
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
-            project = _collect(sorted(self._modules | new)).add_layout(self.layout)
+            project = _collect(sorted(self._modules | new), self.layout)
+            self._words = None
             self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
         for module in sorted(new & state.own_modules):
             if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
@@ -192,6 +233,7 @@ class OtherMachines(SharedSwarm):
             relay=self._relay,
             own_modules=state.own_modules,
             may_pickle=self.may_pickle,
+            variables=self.variables,
         )
 
     def list_sent_code(self) -> Iterable[Path]:
@@ -221,6 +263,7 @@ class ThisMachine(LocalSwarm):
     round_trip_s = 0.0
     is_drop_in = True
     stragglers = None
+    fallback = None
 
     def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
         if options.job.reward_wei:
@@ -250,7 +293,12 @@ class ThisMachine(LocalSwarm):
         """Accept any pickle, because none leaves this machine."""
 
     def read_settings(self) -> dict[str, Any]:
-        return read_settings(list_variables(())) | {"directory": os.getcwd(), "path": sys.path}
+        values = list_variables((), os.environ)
+        variables = {name: value for name, value in values.items() if not is_secret_variable(name, value)}
+        return read_settings(variables) | {"directory": os.getcwd(), "path": sys.path}
+
+    def release_variables(self, _state: State) -> Layer | None:
+        """Return no step, because the processes inherit all variables."""
 
     def announce(self, layer: Layer, state: State) -> None:
         """Say nothing, but prevent reuse if a global cannot be pickled, because it may stand for any file."""
@@ -267,6 +315,9 @@ class ThisMachine(LocalSwarm):
         pass
 
     def find_route(self, name: str, _state: State, _run: Run, _snapshot: ContentRef | None = None) -> PickledRoute:
+        return self.build_route(name)
+
+    def build_route(self, name: str) -> PickledRoute:
         return LocalPickledRoute(name=name, is_task=False, local=self._local)
 
 
@@ -279,9 +330,13 @@ def _has_module(project: Project, name: str) -> bool:
     return True
 
 
-def _collect(modules: Sequence[str]) -> Project:
+def _collect(modules: Sequence[str], layout: Layout) -> Project:
     script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
+    locations = [Location(name, "") for name in modules]
     try:
-        return collect_project([Location(name, "") for name in modules], (), script if script.is_file() else None)
+        project = collect_project(
+            locations, (), script if script.is_file() else None, functools.partial(is_shared, layout)
+        )
     except OSError as exc:
         raise ConfigurationError(f"the code cannot be read: {exc}") from exc
+    return project.add_layout(layout)

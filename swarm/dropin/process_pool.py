@@ -70,6 +70,7 @@ class Pool(multiprocessing.pool.Pool):
         #: Guards the following attributes.
         self._changed: Final = threading.Condition()
         self._unfinished = 0
+        self._feeders = 0
         self._fallback: Any = None
         self._delivering: Final = threading.RLock()
         self._core: Final = None if is_child() else Core(self._arguments, parse_options(**options), is_awaited=False)
@@ -92,6 +93,7 @@ class Pool(multiprocessing.pool.Pool):
         """Accept no more calls."""
         if self._state == RUN:
             self._state = CLOSE
+        self._count_feeders(0)
 
     def terminate(self) -> None:
         """Stop the unfinished calls."""
@@ -136,6 +138,7 @@ class Pool(multiprocessing.pool.Pool):
                 self._submit(task, series)
         else:
             self._count(1)
+            self._count_feeders(1)
             threading.Thread(target=self._feed, args=(tasks, set_length), name="pool_imap", daemon=True).start()
 
     def _feed(self, tasks: Iterable[_Task], set_length: Callable[[int], None]) -> None:
@@ -154,6 +157,7 @@ class Pool(multiprocessing.pool.Pool):
                 self._count(1)
                 self._finish(task[0], task[1], False, exc)
                 break
+        self._count_feeders(-1)
         set_length(length)
         self._count(-1)
 
@@ -213,6 +217,14 @@ class Pool(multiprocessing.pool.Pool):
                 result._event.set()
         finally:
             self._count(-1)
+
+    def _count_feeders(self, change: int) -> None:
+        """Count the threads of ``imap``, and let go of the program's globals once nothing can submit a call."""
+        with self._changed:
+            self._feeders += change
+            is_complete = self._state == CLOSE and not self._feeders
+        if is_complete and self._core is not None:
+            self._core.release()
 
     def _count(self, change: int) -> None:
         with self._changed:

@@ -183,7 +183,8 @@ class Replay:
         if task not in self._outcomes:
             self._outcomes[task] = None
             result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None
-            if result is not None and result.status is Status.COMPLETED:
+            is_completed = result is not None and result.status is Status.COMPLETED
+            if result is not None and is_completed and not call.context.route.find_missed_variable(result):
                 call.context.route.review(result)  # its warnings still apply
                 self._outcomes[task] = Outcomes(call.context.route, result, self._place.stream)
         return self._outcomes[task]

@@ -15,13 +15,13 @@ from types import SimpleNamespace
 from typing import Final
 
 from swarm.api.results import Result
-from swarm.code.selection import show_path
 from swarm.dropin.calls import Call
 from swarm.dropin.fingerprints import digest_value
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickling import remove_volatile
 from swarm.files.tracking import LOCK, Tracker
 from swarm.formatting.counts import number_of
+from swarm.formatting.paths import show_path
 from swarm.resuming.records import Defined, Delivered, Sent, TaskKey, identify
 from swarm.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
 from swarm.api.results import Result
-from swarm.code.selection import show_path
 from swarm.content.file_archive import MAX_CHANGES, Stored, read_archive
 from swarm.content.manifest import Relayed
 from swarm.content.trees import MAX_INPUT_BYTES
@@ -23,13 +22,14 @@ from swarm.dropin.notices import LOCAL_HINT, MAX_LISTED, NOTICES, list_reasons
 from swarm.dropin.output import find_output
 from swarm.errors import MalformedInput, SwarmError
 from swarm.files.changes import Changes, Conflict, check_count
-from swarm.files.rules import HIDDEN
 from swarm.files.tracking import attribute_writes
 from swarm.files.writing import KeptFiles
 from swarm.formatting.counts import number_of
+from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.model import TaskId
+from swarm.privacy.names import HIDDEN
 from swarm.resuming.history import History
 
 if TYPE_CHECKING:

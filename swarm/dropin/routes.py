@@ -22,9 +22,11 @@ from swarm.dropin.returned_files import Author, Returned, find_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
+from swarm.pool.bundles import read_environment
 from swarm.pool.futures import CallFuture, force_cancel, succeed
 from swarm.pool.routes import UNREADABLE, LocalRoute, Route
 from swarm.pool.sent_code import SentRoute
+from swarm.privacy.variables import Variables
 
 __all__: list[str] = []
 
@@ -35,6 +37,9 @@ class PickledRoute(Route):
     __slots__ = ()
     own_modules: Collection[str] = ()
     may_pickle = True
+
+    def find_missed_variable(self, _result: Result, /) -> str | None:
+        """Return a withheld variable that a task has looked for. Its result then does not count."""
 
     def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
         """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
@@ -66,6 +71,17 @@ class SentPickledRoute(PickledRoute, SentRoute):
     shared: tuple[str, ...]
     own_modules: Collection[str]
     may_pickle: bool
+    variables: Variables
+
+    def find_missed_variable(self, result: Result) -> str | None:
+        if not (self.variables.secret or self.variables.private):
+            return None
+        report = read_environment(result)
+        return None if report is None else self.variables.find_missed(report.observations)
+
+    def review(self, result: Result) -> bool:
+        """Inspect a result, unless it does not count."""
+        return self.find_missed_variable(result) is None and SentRoute.review(self, result)
 
 
 class Outcomes:

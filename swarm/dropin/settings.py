@@ -8,45 +8,16 @@ import sys
 import tempfile
 import time
 import warnings
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.content.environment import MACHINE_VARIABLES, THREAD_VARIABLES
-from swarm.formatting.secrets import is_secret_variable
+from swarm.dropin.pickling import Pickler
+from swarm.functions.observer import WITHHELD_VARIABLES
 
 __all__: list[str] = []
 
 _ZONES: Final = "/usr/share/zoneinfo"
-#: These describe the machine. Numerical libraries and Jupyter set the last ones.
-_LOCAL_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
-#: Jupyter sets these for its own display.
-_DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
-
-
-def _read_initial_variables() -> Mapping[str, str]:
-    """Return the environment with which this process started, or else the one that it has now."""
-    try:
-        entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
-    except OSError:
-        entries = []
-    variables = {name: value for name, _, value in (entry.partition("=") for entry in entries)}
-    return variables if "PATH" in variables else dict(os.environ)  # setproctitle overwrites the original
-
-
-INITIAL_VARIABLES: Final = _read_initial_variables()
-
-
-def list_variables(named: Collection[str]) -> dict[str, str]:
-    """Return the variables that the caller has named, and those that the program has set, apart from secrets."""
-    local = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | _DISPLAY_VARIABLES
-    variables = {}
-    for name, value in os.environ.items():
-        is_local = name.startswith(_LOCAL_PREFIXES) or name in local
-        is_set = value != INITIAL_VARIABLES.get(name)
-        if name in named or (is_set and not is_local and not is_secret_variable(name, value)):
-            variables[name] = value
-    return variables
 
 
 def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
@@ -65,9 +36,17 @@ def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
     }
 
 
+def pickle_variables(variables: Mapping[str, str]) -> bytes:
+    """Return a step that sets some variables. It uses no memo, so it may precede steps that were pickled earlier."""
+    pickler = Pickler({})
+    pickler.fast = True
+    return pickler.dumps((os.environ.update, (variables,)))
+
+
 def apply_settings(settings: Mapping[str, Any]) -> None:
     """Apply what must precede the program's imports."""
     os.environ.update(settings["variables"])
+    WITHHELD_VARIABLES.update(settings.get("withheld", {}))
     if "directory" in settings:  # on the program's own machine
         os.chdir(settings["directory"])
         sys.path[:] = settings["path"]

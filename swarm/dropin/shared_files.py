@@ -7,23 +7,26 @@ import io
 import os
 import sys
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.code.selection import show_path
 from swarm.content.call_values import InputFile
 from swarm.content.file_archive import Action, Entry, Stored
 from swarm.content.manifest import ContentRef
-from swarm.dropin.notices import NOTICES, list_reasons
+from swarm.dropin.notices import MAX_LISTED, NOTICES
 from swarm.errors import ConfigurationError
 from swarm.files.listing import DIRECTORY, Stamp
-from swarm.files.snapshot import Snapshot, check_content
+from swarm.files.snapshot import Snapshot, decide_files
 from swarm.files.tracking import Tracker
 from swarm.formatting.counts import number_of
+from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import is_terminal
 from swarm.jobs.runner import Run
+from swarm.privacy.files import Decision, describe_decisions
+from swarm.privacy.known import list_secrets
+from swarm.privacy.names import CREDENTIALS, KEY
 
 if TYPE_CHECKING:
     pass
@@ -37,6 +40,9 @@ _MAX_UPDATED_BYTES: Final = 32_000_000
 _UNMERGED_UPDATES: Final = 4
 _MAX_INLINE_BYTES: Final = 2048
 _READ_ATTEMPTS: Final = 3
+
+#: A program may have many pools and snapshots, and names each file once.
+_announced: Final[set[tuple[str, Decision]]] = set()
 
 
 class Version(NamedTuple):
@@ -53,9 +59,10 @@ class _Update(NamedTuple):
 
 
 class Sender:
-    """The sender of the files."""
+    """The sender of the files. ``list_code`` returns those of the bundle, which has given its own notices."""
 
-    def __init__(self, tracker: Tracker, run: Run) -> None:
+    def __init__(self, tracker: Tracker, run: Run, list_code: Callable[[], Iterable[Path]]) -> None:
+        self._list_code: Final = list_code
         self._tracker: Final = tracker
         self._run: Final = run
         self._version: Version | None = None
@@ -84,7 +91,7 @@ class Sender:
         if size_bytes + sum(update.size_bytes for update in self._updates) > _MAX_UPDATED_BYTES:
             return False
         try:
-            data = _pack(paths, stamps)
+            data = self._pack(paths)
         except OSError:  # a file has changed again
             return False
         source: bytes | InputFile = data
@@ -94,13 +101,26 @@ class Sender:
         self._updates.append(_Update(paths, size_bytes, source))
         return True
 
+    def _pack(self, paths: Collection[str]) -> bytes:
+        stamps = {path: self._tracker.stamps[path] for path in paths if path in self._tracker.stamps}
+        decisions = decide_files(stamps, self._tracker.layout.shared, list_secrets())
+        self._announce_decisions(decisions)
+        sent = stamps.keys() - _list_withheld(decisions)
+        archive = io.BytesIO()
+        for path in sorted(paths):
+            entry = stamps[path].build_entry(path) if path in sent else Entry(os.fsencode(path), Action.DELETE)
+            Stored(entry, path).write_to(archive)
+        return archive.getvalue()
+
     def _send_snapshot(self) -> ContentRef:
         tracker = self._tracker
         for _ in range(_READ_ATTEMPTS):
             try:
                 with _show_progress() as report:
                     snapshot = Snapshot(tracker.layout.shared, tracker.stamps, report)
-                announce(tracker.layout.shared, tracker.stamps, tracker.withheld | snapshot.withheld)
+                _announce_total(tracker.layout.shared, tracker.stamps, _list_withheld(snapshot.decisions))
+                withheld = {path: Decision(False, reason) for path, reason in tracker.withheld.items()}
+                self._announce_decisions(withheld | snapshot.decisions)
                 with _show_progress() as report:
                     return snapshot.upload(self._run.client, self._run.job, report)
             except OSError as exc:
@@ -108,26 +128,25 @@ class Sender:
                 tracker.list_all()
         raise ConfigurationError(f"the shared files cannot be sent: {error}", hint="share only files that are complete")
 
-
-def _pack(paths: Collection[str], stamps: Mapping[str, Stamp]) -> bytes:
-    archive = io.BytesIO()
-    for path in sorted(paths):
-        entry = Entry(os.fsencode(path), Action.DELETE)
-        if path in stamps and (reason := check_content(path, stamps[path])):
-            NOTICES.add(list_reasons("These files are not shared:", {path: reason}))
-        elif path in stamps:
-            entry = stamps[path].build_entry(path)
-        Stored(entry, path).write_to(archive)
-    return archive.getvalue()
+    def _announce_decisions(self, decisions: Mapping[str, Decision]) -> None:
+        code = set(self._list_code())
+        new = {Path(path): one for path, one in decisions.items() if (path, one) not in _announced}
+        _announced.update(decisions.items())
+        for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
+            NOTICES.add(message)
+        if any(one.reason in (CREDENTIALS, KEY) and not one.is_sent for path, one in new.items() if path.is_file()):
+            NOTICES.add("To send such a file, name it by itself, as in: --read FILE")
 
 
-def announce(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Mapping[str, str]) -> None:
+def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
+    return {path for path, decision in decisions.items() if not decision.is_sent}
+
+
+def _announce_total(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Collection[str]) -> None:
     sizes = [stamp.size_bytes for path, stamp in stamps.items() if stamp is not DIRECTORY and path not in withheld]
     names = [show_path(Path(root)) + ("" if os.path.exists(root) else " (does not exist yet)") for root in roots]
     files = number_of(len(sizes), "file", grouped=True)
     NOTICES.add(f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(names))}", key=f"files {roots}")
-    if withheld:
-        NOTICES.add(list_reasons("These files are not shared:", withheld))
 
 
 @contextlib.contextmanager

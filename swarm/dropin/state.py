@@ -36,10 +36,13 @@ from swarm.dropin.pickling import (
     is_definition,
     remove_volatile,
 )
-from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable
+from swarm.dropin.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable, is_own_file
+from swarm.errors import ConfigurationError
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
 from swarm.functions.source import is_main_guard, list_assigned
+from swarm.privacy.source import describe_function, describe_strings
+from swarm.privacy.variables import list_words
 
 __all__: list[str] = []
 
@@ -49,6 +52,9 @@ _OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
 #: A variable in a query of pandas.
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
 _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
+#: Beyond this, the pickle of a class or a function has data rather than code.
+_MAX_DEFINITION_BYTES: Final = 1_000_000
+_SCRIPT: Final = "the top level of the script"
 
 
 class Global(NamedTuple):
@@ -80,6 +86,7 @@ class State:
         modules: The modules that a process needs for the pickles so far.
         own_modules: Those of them that belong to the program.
         names: The names that occur in the program's code among them.
+        words: Its words, in capitals, including those in strings.
         fingerprints: The digest of each value that they use, by its description.
         generators: The globals among those that generate random numbers.
     """
@@ -88,10 +95,11 @@ class State:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
+        self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
         self.generators: Final[set[str]] = set()
         self._check: Final = check
-        self._namespaces: Final = {name: dict(vars(sys.modules[name])) for name in list(sys.modules) if _is_own(name)}
+        self._namespaces: Final = {name: _copy_globals(name) for name in list(sys.modules) if _is_own(name)}
         self._options: Final = library_options.read_options() if has_options else {}
         self._line: Final = _find_main_line()
         self._visited: Final[set[Global]] = set()
@@ -111,7 +119,16 @@ class State:
 
     def measure(self) -> tuple[int, ...]:
         """Return a value that changes whenever a pickle needs something new."""
-        return len(self._visited), len(self.modules), len(self.names), len(self._referenced)
+        return len(self._visited), len(self.modules), len(self.names), len(self.words), len(self._referenced)
+
+    def release(self) -> None:
+        """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
+        for namespace in self._namespaces.values():
+            namespace.clear()
+        self._pending.clear()
+        self._scanned.clear()
+        self._unpicklable.clear()
+        self._pickler.clear_memo()
 
     def pickle_step(self, function: Callable[..., None], *args: object) -> bytes:
         """Return a part of the next layer that calls a function."""
@@ -181,9 +198,14 @@ class State:
             data = Pickler(self._list_known(key), self._inspect).dumps(value)
         except NeedsThisMachine as exc:
             raise NeedsThisMachine(f"{exc} ({key})") from None
+        except ConfigurationError:  # it has a secret
+            raise
         except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
             return False
         self._check(data, f"the global {key}")
+        self._check(describe_strings({key.name: value}), f"the global {key}")
+        if not _is_data(value):  # a class's fields and a function's defaults are not in any code object
+            self.words.update(list_words(data[:_MAX_DEFINITION_BYTES].decode("ascii", "replace")))
         self.add_fingerprint(_describe(key, value), data)
         return True
 
@@ -194,7 +216,7 @@ class State:
             code = self._compile_script(set(in_main))
             self._unpicklable.update(in_main)
             step = self.pickle_step(runner.run_script, code)
-            self._check(step, "the script")
+            self._check(step, _SCRIPT)
             self.add_fingerprint("the start of the script", step)
             yield step
         for key, value in failures.items():
@@ -214,6 +236,9 @@ class State:
             raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
         self.names.update(code.co_names)
+        source = ast.unparse(ast.Module(statements, []))
+        self._check(source.encode(errors="replace"), _SCRIPT)
+        self.words.update(list_words(source))
         return code
 
     def _inspect(self, value: Any) -> None:
@@ -264,6 +289,8 @@ class State:
         self._scanned[id(identity)] = identity
         if type(value) is FunctionType and _is_own(module := value.__globals__.get("__name__", "")):
             self._scan_code(value.__code__, module)
+            if module == MAIN:
+                self._check(describe_function(value), f"the global {value.__qualname__.partition('.')[0]}")
         module = getattr(value, "__module__", None)
         if module == MAIN and isinstance(value, type):
             _check_class_hooks(value)
@@ -295,9 +322,13 @@ class State:
             self._refer_to(name)
         self.names.update(code.co_names)
         self._is_complete = False
+        texts = [*code.co_names]
         for constant in code.co_consts:
             if isinstance(constant, CodeType):
                 self._scan_code(constant, module)
+            elif isinstance(constant, str | bytes | tuple | frozenset):
+                texts.append(repr(constant))
+        self.words.update(list_words(" ".join(texts)))
 
     def _follow_attributes(self) -> Iterator[str]:
         """Add the attributes of own modules that the code names, and yield new submodules, such as ``scipy.stats``."""
@@ -317,6 +348,11 @@ class State:
                     self._submodules.add(submodule)
                     self._refer_to(submodule)
                     yield submodule
+
+
+def _copy_globals(module: str) -> dict[str, Any]:
+    """Copy a module's globals, apart from files. Those are never sent, and a copy would keep them from being closed."""
+    return {name: value for name, value in dict(vars(sys.modules[module])).items() if not is_own_file(value)}
 
 
 def _is_own(name: str) -> bool:

@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from swarm.code.selection import show_path
 from swarm.content.file_archive import (
     MAX_CHANGES,
     Action,
@@ -32,11 +31,12 @@ from swarm.content.file_archive import (
 from swarm.content.layout import find_root
 from swarm.errors import MalformedInput
 from swarm.files.returned_paths import EXECUTABLE, check_returned, is_program
-from swarm.files.rules import KEY
 from swarm.files.writing import KeptFiles, append_all, stage
 from swarm.formatting.file_names import fold
+from swarm.formatting.paths import show_path
 from swarm.formatting.secrets import has_private_key
 from swarm.formatting.terminal import escape_line
+from swarm.privacy.names import KEY
 
 __all__: list[str] = []
 

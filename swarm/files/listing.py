@@ -6,14 +6,16 @@ import operator
 import os
 import stat
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.content.file_archive import Entry, build_entry
 from swarm.content.layout import Layout, find_root
 from swarm.content.trees import MAX_MEMBERS
 from swarm.errors import ConfigurationError
-from swarm.files.rules import ENVIRONMENT, check_private, is_environment
 from swarm.files.writing import STAGING_PREFIX, remove_abandoned
+from swarm.privacy.files import decide_file
+from swarm.privacy.names import check_directory, check_private
 
 __all__: list[str] = []
 
@@ -79,7 +81,7 @@ class Listing:
         if stat.S_ISLNK(status.st_mode):
             target = os.path.realpath(path)
             may_loop = os.path.isdir(target) and (is_linked or find_root(path, [target]))
-            if may_loop or not self._is_shared(target):
+            if may_loop or not _is_listed(self._layout, target):
                 return f"it links to {target}"
             status = os.stat(path)
             is_linked = True
@@ -88,8 +90,8 @@ class Listing:
             return None
         if not stat.S_ISDIR(status.st_mode):
             return "it is not a regular file"
-        if is_environment(path):
-            return ENVIRONMENT
+        if reason := check_directory(path):
+            return reason
         names = os.listdir(path)
         if len(self.stamps) + len(names) >= MAX_MEMBERS:
             message = f"with {path}, more than {MAX_MEMBERS:,} files and directories would be shared"
@@ -108,15 +110,24 @@ class Listing:
             os.close(descriptor)
         return None
 
-    def _is_shared(self, path: str) -> bool:
-        root = find_root(path, self._layout.shared)
-        if root is None or not os.path.exists(path):
+
+def is_shared(layout: Layout, path: Path) -> bool:
+    """Return whether a file or a directory is sent with the shared ones."""
+    real = os.path.realpath(path)
+    if not _is_listed(layout, real):
+        return False
+    return not path.is_file() or decide_file(path, {}, is_named=real in layout.shared).is_sent
+
+
+def _is_listed(layout: Layout, path: str) -> bool:
+    root = find_root(path, layout.shared)
+    if root is None or not os.path.exists(path):
+        return False
+    while path != root:
+        if check_private(os.path.basename(path)) or check_directory(path):
             return False
-        while path != root:
-            if check_private(os.path.basename(path)) or is_environment(path):
-                return False
-            path = os.path.dirname(path)
-        return True
+        path = os.path.dirname(path)
+    return check_directory(root) is None
 
 
 def _is_unchanged(stamp: Stamp, name: str, directory: int) -> bool:

@@ -7,8 +7,8 @@ import re
 import sys
 from typing import Final
 
-from swarm.files.rules import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_private, is_environment
 from swarm.formatting.file_names import fold, is_instruction_name
+from swarm.privacy.names import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_private, is_environment
 
 __all__: list[str] = []
 

@@ -1,4 +1,4 @@
-"""Which paths can be shared, and which files stay on the caller."""
+"""Which paths can be shared, and the layout that they give."""
 
 from __future__ import annotations
 
@@ -12,16 +12,10 @@ from typing import Final
 
 from swarm.content.layout import Layout, find_root, is_reproducible
 from swarm.errors import ConfigurationError
-from swarm.formatting.secrets import is_credential_name, is_key_name
+from swarm.privacy.names import ENVIRONMENT, HIDDEN, check_private, is_environment
 
 __all__: list[str] = []
 
-HIDDEN: Final = "it is hidden"
-KEY: Final = "it looks like a key"
-ENVIRONMENT: Final = "it is a virtual environment"
-#: The hidden files of Zarr.
-_METADATA: Final = frozenset({".zarray", ".zattrs", ".zgroup", ".zmetadata"})
-ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 _MAX_EXAMINED: Final = 1000
 
 
@@ -35,7 +29,7 @@ def check_paths(paths: Iterable[str | os.PathLike[str]]) -> tuple[str, ...]:
             hint = "name one directory or file at a time, as in: --files data --files results"
             raise ConfigurationError(f"--files {given}: there is no such path", hint=hint)
         reason = check_private(os.path.basename(real))
-        if reason == HIDDEN and not os.path.isfile(real):
+        if reason == HIDDEN or os.path.isfile(real):  # a private file gets a warning when it is sent
             reason = None
         if real == "/" or not (is_reproducible(path) and is_reproducible(real)):
             reason = "the sandbox needs that path for itself"
@@ -58,7 +52,8 @@ def build_layout(paths: Iterable[str]) -> Layout:
     shared: list[str] = []
     for path in sorted(targets):
         outer = find_root(path, shared)
-        if outer is None or "/." in path.removeprefix(outer):  # otherwise, the outer one covers it
+        # The outer path covers this one, unless that may be private.
+        if outer is None or "/." in path.removeprefix(outer) or os.path.isfile(path):
             shared.insert(0, path)
     layout = Layout(
         directory=os.getcwd(),
@@ -80,16 +75,3 @@ def _list_empty() -> Iterator[str]:
                 with contextlib.suppress(OSError), os.scandir(entry) as members:
                     if next(members, None) is None:
                         yield entry.path
-
-
-def check_private(name: str) -> str | None:
-    """Return why a file or directory with this name travels in neither direction, or None."""
-    if is_credential_name(name):
-        return "it may have credentials"
-    if name.startswith(".") and name not in _METADATA:
-        return HIDDEN
-    return KEY if is_key_name(name) else None
-
-
-def is_environment(directory: str) -> bool:
-    return any(os.path.lexists(f"{directory}/{marker}") for marker in ENVIRONMENT_MARKERS)

@@ -13,7 +13,7 @@ import marshal
 import os
 import time
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,10 +26,10 @@ from swarm.content.manifest import ContentRef
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.errors import ConfigurationError
 from swarm.files.listing import DIRECTORY, Stamp
-from swarm.files.rules import KEY
-from swarm.formatting.secrets import is_key_file
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
+from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -52,40 +52,41 @@ Report = Callable[[str, int, int], None]
 
 
 class _Blocks(msgspec.Struct, array_like=True):
-    """A run's leaves with their sizes, and the reason for each file that is left out, by its index."""
+    """A run's leaves with their sizes, and the decision on each file that needs a notice, by its index."""
 
     leaves: list[tuple[Cid, int]]
-    withheld: dict[int, str]
+    decisions: dict[int, Decision]
 
 
 class Snapshot:
     """The archive of a listing. It is never stored.
 
     Attributes:
-        withheld: The reason for each file that stays behind because of its content.
+        decisions: Those on the files that stay behind because of their content, or that need a warning.
 
     Raises:
         ConfigurationError: The files are too large.
         OSError: One has changed since it was listed.
     """
 
-    def __init__(self, roots: Iterable[str], stamps: Mapping[str, Stamp], report: Report) -> None:
+    def __init__(self, roots: Sequence[str], stamps: Mapping[str, Stamp], report: Report) -> None:
         total_bytes = sum(stamp.size_bytes for stamp in stamps.values())
         check_size(total_bytes)
-        self.withheld: Final[dict[str, str]] = {}
+        self.decisions: Final[dict[str, Decision]] = {}
         self._runs: Final[list[tuple[_Run, _Blocks]]] = []
         file = get_cache_file("snapshots", list(roots))
         cached = _read_cache(file)
         current = {}
         done_bytes = 0
+        known = list_secrets()
         for run in _cut(stamps, total_bytes):
-            key = hashlib.sha256(marshal.dumps([(path, *stamp) for path, stamp in run], 2)).hexdigest()
+            key = _digest_run(run, known)
             is_cacheable = key in cached or all(is_settled(stamp) for _, stamp in run)
-            blocks = cached.get(key) or _read_blocks(run)
+            blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
             if is_cacheable:
                 current[key] = blocks
             self._runs.append((run, blocks))
-            self.withheld.update((run[index][0], reason) for index, reason in blocks.withheld.items())
+            self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
             done_bytes += sum(size_bytes for _, size_bytes in blocks.leaves)
             report("Reading", done_bytes, total_bytes)
         check_size(done_bytes)
@@ -120,7 +121,7 @@ class Snapshot:
         for run, blocks in self._runs:
             if missing.isdisjoint(cid for cid, _ in blocks.leaves):
                 continue
-            for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.withheld), strict=True):
+            for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
                 if cid in missing:
                     if raw_cid(leaf) != cid:
                         raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
@@ -136,12 +137,21 @@ def check_size(size_bytes: int) -> None:
         )
 
 
-def check_content(path: str, stamp: Stamp) -> str | None:
-    """Return why a listed file is not sent, or None."""
-    try:
-        return KEY if stamp is not DIRECTORY and is_key_file(Path(path)) else None
-    except PermissionError as exc:
-        return f"it cannot be read ({exc.strerror})"
+def decide_files(
+    stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]
+) -> dict[str, Decision]:
+    """Return the decision on each listed file that stays behind, or that needs a warning."""
+    decisions = {}
+    for path, stamp in stamps.items():
+        if stamp is DIRECTORY:
+            continue
+        try:
+            decision = decide_file(Path(path), known, is_named=path in roots)
+        except PermissionError as exc:
+            decision = Decision(False, f"it cannot be read ({exc.strerror})")
+        if decision.reason is not None:
+            decisions[path] = decision
+    return decisions
 
 
 def is_settled(stamp: Stamp) -> bool:
@@ -166,16 +176,23 @@ def _cut(stamps: Mapping[str, Stamp], total_bytes: int) -> Iterator[_Run]:
         yield run
 
 
-def _read_blocks(run: _Run) -> _Blocks:
-    withheld = {index: reason for index, member in enumerate(run) if (reason := check_content(*member))}
-    return _Blocks([(raw_cid(leaf), len(leaf)) for leaf in _read_leaves(run, withheld)], withheld)
+def _digest_run(run: _Run, known: Mapping[bytes, str]) -> str:
+    """Return a run's key in the cache. A small file is searched again if the known secrets have changed."""
+    is_searched = any(0 < stamp.size_bytes <= MAX_TEXT_BYTES for _, stamp in run)
+    secrets = sorted(known) if is_searched else []
+    return hashlib.sha256(marshal.dumps([secrets, *((path, *stamp) for path, stamp in run)], 2)).hexdigest()
 
 
-def _read_leaves(run: _Run, withheld: Mapping[int, str]) -> Iterator[bytes]:
+def _read_blocks(run: _Run, decisions: Mapping[str, Decision]) -> _Blocks:
+    by_index = {index: decisions[path] for index, (path, _) in enumerate(run) if path in decisions}
+    return _Blocks([(raw_cid(leaf), len(leaf)) for leaf in _read_leaves(run, by_index)], by_index)
+
+
+def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes]:
     """Yield a run's part of the archive. A large file keeps its leaves if only its name or time changes."""
     leaf = bytearray()
     for index, (path, stamp) in enumerate(run):
-        if index in withheld:
+        if index in decisions and not decisions[index].is_sent:
             continue
         content = read_file(path, 0, stamp.size_bytes) if stamp.size_bytes else ()
         for piece in itertools.chain([stamp.build_entry(path).encode()], content):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -22,10 +21,21 @@ EMBEDDED_SECRETS: Final = (
     re.compile(rf'"{_SENSITIVE_NAME}"\s*:\s*"(?P<value>(?:[^"\\]|\\.)+)"', re.IGNORECASE),
 )
 #: JSON web tokens, HTTP credentials, private keys, and the keys of AWS, GitHub, Google, Slack and Stripe.
-ACCESS_TOKEN: Final = re.compile(
-    r"\b(?:eyJ[\w-]{8,}\.eyJ|Bearer [\w.~+/-]{8}|BEGIN [A-Z ]*PRIVATE KEY|A[KS]IA[0-9A-Z]{16}|gh[oprsu]_\w{30}"
-    r"|github_pat_\w{20}|AIza[\w-]{35}|xox[abprs]-\d|[rs]k_live_\w{16}|(?i:authorization: ?basic) \S{8})"
+TOKEN_FORMATS: Final = (
+    r"eyJ[\w-]{8,}\.eyJ",
+    r"Bearer [\w.~+/-]{8}",
+    r"BEGIN [A-Z ]*PRIVATE KEY",
+    r"A[KS]IA[0-9A-Z]{16}",
+    r"gh[oprsu]_\w{30}",
+    r"github_pat_\w{20}",
+    r"AIza[\w-]{35}",
+    r"xox[abprs]-\d",
+    r"rk_live_\w{16}",
+    r"sk_live_\w{16}",
+    r"A(?i:uthorization: ?basic) \S{8}",  # if all begin with a literal, the search is several times faster
+    r"a(?i:uthorization: ?basic) \S{8}",
 )
+ACCESS_TOKEN: Final = re.compile(rf"\b(?:{'|'.join(TOKEN_FORMATS)})")
 #: Secrets in error messages: a token with the rest of its line, and a value in a ``repr`` or a header.
 _IN_MESSAGE: Final = (
     re.compile(rf"(?P<value>{ACCESS_TOKEN.pattern}.*)"),
@@ -109,25 +119,6 @@ def is_key_file(path: Path) -> bool:
             if has_private_key(window):
                 return True
     return False
-
-
-def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
-    """Yield the private files and directories at or below a path, each with the reason. Links are followed."""
-    visited = set()
-    pending = [top]
-    while pending:
-        path = pending.pop()
-        target = Path(os.path.realpath(path)) if path.is_symlink() else path
-        if any(map(is_credential_name, (path.name, target.name, target.parent.name))):
-            yield path, "it may have credentials"
-        elif any(map(is_key_file, {path, target})):
-            yield path, "it looks like a key"
-        if not path.is_dir() or path.name in (".git", "site-packages") or path.resolve() in visited:
-            continue
-        visited.add(path.resolve())
-        if (path / "pyvenv.cfg").is_file():  # its packages are skipped, because they have keys for their tests
-            yield path, "it is a virtual environment"
-        pending += sorted(path.iterdir(), reverse=True)
 
 
 def remove_url_credentials(data: bytes) -> bytes:

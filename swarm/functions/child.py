@@ -144,6 +144,8 @@ class _Runner:
         report = self._guest.report(has_failed=has_failed, returned=response.files)
         if view := get_view():
             response = msgspec.structs.replace(response, changes_path=view.take_changes(), is_crowded=view.is_crowded)
+        if self._guest.lacks_variable:
+            response = msgspec.structs.replace(response, is_crowded=True)
         return msgspec.structs.replace(response, environment=report)
 
     def add_stamps(self, message: Imported | Response) -> Imported | Response:

@@ -49,6 +49,10 @@ _MAX_PER_DIRECTORY: Final = 5
 _MAX_SEEN: Final = 10_000
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
+#: The variables that the caller has withheld, and whether it matters if only a library looks for each. Libraries
+#: routinely look for optional tokens, which no release has sent.
+WITHHELD_VARIABLES: Final[dict[str, bool]] = {}
+
 
 class Observer:
     """The observer of this process. It is also the last entry of ``sys.meta_path``.
@@ -59,6 +63,9 @@ class Observer:
     """
 
     def __init__(self, code: Path, view: View | None = None) -> None:
+        #: The withheld variables that this process has looked for.
+        self._missed: Final[set[str]] = set()
+        self._has_listed_variables = False
         self._view: Final = view
         self._own_files: Final = frozenset(() if view is None else view.layout.list_code_files())
         self._code: Final = f"{code}/"
@@ -77,6 +84,11 @@ class Observer:
         #: The paths in the scratch space that need no further report.
         self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
         self._list_directory: Final = os.listdir
+
+    @property
+    def lacks_variable(self) -> bool:
+        """True if this process has looked for a withheld variable. It may have cached a default instead."""
+        return not all(name in os.environ for name in list(self._missed))
 
     def install(self) -> None:
         sys.meta_path.append(self)
@@ -111,22 +123,19 @@ class Observer:
             self._add(Kind.WRITTEN, self._shorten(path))
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
+        observations = self._list_withheld_reads()
+        size_bytes = len(ascii(observations))
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not candidates and not read_files:
+        elif not (candidates or read_files or observations):
             return _EMPTY_REPORT
         else:
             self._new = []
-        observations: list[tuple[str, str]] = []
-        size_bytes = 0
         for kind, name in dict.fromkeys(candidates):
             if kind is Kind.MODULE and sys.modules.get(name) is not None:  # a later finder has provided it
                 continue
-            text = name
-            if kind is Kind.VARIABLE and not name.endswith("*"):
-                text = stamp_variable(name, os.environ.get(name))
-            observations.append((kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()))
+            observations.append(_encode_observation(kind, name))
             size_bytes += len(ascii(observations[-1][1])) + len(kind) + len('["",],')
             if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
                 return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=True, read_files=read_files)
@@ -144,6 +153,13 @@ class Observer:
             if frame.f_code.co_name == "entry_points" and (group := frame.f_locals.get("params", {}).get("group")):
                 self._add_package(Kind.PLUGINS, group)
         return ()
+
+    def _list_withheld_reads(self) -> list[tuple[str, str]]:
+        """Return the observations that may void a result. They are in every report, and no limit drops them."""
+        observations = [_encode_observation(Kind.VARIABLE, name) for name in sorted(self._missed)]
+        if self._has_listed_variables:
+            observations.append((Kind.ALL_VARIABLES, ""))
+        return observations
 
     def _add_package(self, kind: Kind, name: str) -> None:
         self._add(kind, name)
@@ -271,10 +287,14 @@ class Observer:
         if not shell:
             shutil.which(args[0] if isinstance(args, list | tuple) else args)
 
-    def _note_variable(self, _variables: object, key: str) -> None:
+    def _note_variable(self, variables: Any, key: str) -> None:
+        name = os.fsdecode(key)
+        is_withheld = name in WITHHELD_VARIABLES and os.fsencode(name) not in variables._data
+        if is_withheld and (WITHHELD_VARIABLES[name] or self._is_own(find_caller())):
+            self._missed.add(name)
         frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
         if frame is not None and self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration:
-            self._add(Kind.VARIABLE, os.fsdecode(key))
+            self._add(Kind.VARIABLE, name)
 
     def _note_all_variables(self, _variables: object) -> None:
         """Note the names and prefixes that some code may select from all variables. A copy cannot be observed."""
@@ -283,6 +303,8 @@ class Observer:
             self._iteration = (frame.f_code, frame.f_lasti)
             for name in _list_capitalized(frame.f_code):
                 self._add(Kind.VARIABLE, name)
+        elif frame is not None and get_package(frame) != "swarm" and any(WITHHELD_VARIABLES.values()):
+            self._has_listed_variables = True
 
     def _find_written(self) -> list[str]:
         """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
@@ -317,6 +339,13 @@ class Observer:
                 self._known.add(path)
                 paths.append(path)
         return paths
+
+
+def _encode_observation(kind: Kind, name: str) -> tuple[str, str]:
+    text = name
+    if kind is Kind.VARIABLE and not name.endswith("*"):
+        text = stamp_variable(name, os.environ.get(name))
+    return kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()
 
 
 def _list_capitalized(code: CodeType) -> Iterator[str]:

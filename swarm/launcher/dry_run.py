@@ -5,28 +5,35 @@ from __future__ import annotations
 import ast
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
-from swarm.code.packing import collect_project
-from swarm.code.selection import show_path
+from swarm.code.packing import Project, collect_project
 from swarm.content.calls import Location
+from swarm.content.layout import Layout
+from swarm.dropin.options import Options, parse_options
 from swarm.errors import ConfigurationError
-from swarm.files.listing import DIRECTORY, Listing
+from swarm.files.listing import DIRECTORY, Listing, is_shared
 from swarm.files.rules import build_layout
-from swarm.files.snapshot import check_content, check_size
+from swarm.files.snapshot import check_size, decide_files
 from swarm.formatting.counts import format_list, number_of
+from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.imports import Module, list_imported_names, resolve_import
+from swarm.privacy.files import Decision, describe_decisions
+from swarm.privacy.known import is_dotenv, list_secrets, list_settings
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.variables import Variables, list_variables, list_words
 
 __all__: list[str] = []
 
 
-def list_and_exit(paths: Sequence[str]) -> NoReturn:
+def list_and_exit(options: Mapping[str, Any]) -> NoReturn:
     code = 0
     try:
-        for section in (*_describe_code(), *_describe_files(paths), "Nothing was sent, and the program did not run."):
+        for section in _describe(parse_options(**options)):
             sys.stdout.write(f"{section}\n")
         sys.stdout.flush()
     except BrokenPipeError:
@@ -37,10 +44,18 @@ def list_and_exit(paths: Sequence[str]) -> NoReturn:
     os._exit(code)  # Python is still starting, and would treat SystemExit as a crash
 
 
-def _describe_code() -> Iterator[str]:
+def _describe(options: Options) -> Iterator[str]:
     main = _find_main()
+    layout = build_layout(options.files)
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
-    project = collect_project([Location(name, "") for name in names], (), main.file)
+    project = collect_project([Location(name, "") for name in names], (), main.file, partial(is_shared, layout))
+    yield from _describe_code(main, project)
+    yield from _describe_files(layout, project)
+    yield from _describe_variables(layout, options.variables, main, project)
+    yield "Nothing was sent, and the program did not run."
+
+
+def _describe_code(main: Module, project: Project) -> Iterator[str]:
     files = [f"{show_path(main.file)} (only functions and globals)", *sorted(map(show_path, project.files.values()))]
     yield _list("Code, as far as calls use it:", files)
     if packages := project.dependencies.lock.packages:
@@ -60,26 +75,42 @@ def _find_main() -> Module:
     raise ConfigurationError("--dry-run needs an existing script or module")
 
 
-def _describe_files(paths: Sequence[str]) -> Iterator[str]:
-    if not paths:
+def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
+    """Describe the shared files. The notices of the code cover those that belong to it."""
+    if not layout.shared:
         yield "No files are shared. To share a directory, add: --files PATH"
         return
-    layout = build_layout(paths)
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
-    sizes = {}
-    for path, stamp in sorted(listing.stamps.items()):
-        if reason := check_content(path, stamp):
-            listing.withheld[path] = reason
-        elif stamp is not DIRECTORY:
-            sizes[path] = stamp.size_bytes
+    decisions = {path: Decision(False, reason) for path, reason in listing.withheld.items()}
+    decisions |= decide_files(listing.stamps, layout.shared, list_secrets())
+    sizes = {
+        path: stamp.size_bytes
+        for path, stamp in sorted(listing.stamps.items())
+        if stamp is not DIRECTORY and (path not in decisions or decisions[path].is_sent)
+    }
     lines = [f"{show_path(Path(path))} ({format_bytes(size_bytes)})" for path, size_bytes in sizes.items()]
     lines += [f"{show_path(Path(path))} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
     yield _list(f"{number_of(len(sizes), 'shared file', grouped=True)} ({format_bytes(sum(sizes.values()))}):", lines)
-    if listing.withheld:
-        yield _list(
-            "Not shared:", [f"{show_path(Path(path))}: {reason}" for path, reason in sorted(listing.withheld.items())]
-        )
+    code = set(project.files.values())
+    others = {Path(path): decision for path, decision in decisions.items() if Path(path) not in code}
+    yield from describe_decisions(others, len(others))
+
+
+def _describe_variables(layout: Layout, named: Sequence[str], main: Module, project: Project) -> Iterator[str]:
+    """Describe what would happen to the variables of each dotenv file, if the program loaded it."""
+    script_words = list_words(ast.unparse(main.parse()))
+    settings = list_settings(main.file, *project.files.values())
+    for file in dict.fromkeys(one.file for one in settings if is_dotenv(one.file)):
+        values = {one.name: one.value for one in settings if one.file == file}
+        variables = Variables(list_variables(named, values), named, layout.shared, settings, SecretCheck(named))
+        variables.add_words(project.list_words())
+        fates = dict.fromkeys(values, "stays here") | dict.fromkeys(variables.sent, "is sent")
+        for name in variables.withheld & variables.private:
+            if name.upper() in script_words:
+                fates[name] = "is sent if the code of a call names it"
+        lines = [f"{name} {fate}" for name, fate in sorted(fates.items())]
+        yield _list(f"Environment variables, if the program loads {show_path(file)}:", lines)
 
 
 def _list(heading: str, lines: Sequence[str]) -> str:

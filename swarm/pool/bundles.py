@@ -77,7 +77,7 @@ class Bundle:
             used: The version with which it ran.
             function: Its function. Those of a drop-in share a bundle.
         """
-        report = _read_environment(result)
+        report = read_environment(result)
         with self._lock, contextlib.suppress(ApiError, OSError):  # the call then keeps its result
             self._function = function
             if report is None:
@@ -165,7 +165,7 @@ class Bundle:
         return ref
 
 
-def _read_environment(result: Result) -> EnvironmentReport | None:
+def read_environment(result: Result) -> EnvironmentReport | None:
     if result.manifest is not None and result.manifest.outcomes:
         return result.manifest.outcomes[0].environment
     return decode_report(result.report).environment

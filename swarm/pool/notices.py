@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, Kind
 from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
-from swarm.formatting.secrets import find_secret_files
 from swarm.formatting.terminal import escape_text
+from swarm.privacy.files import find_secret_files
 
 if TYPE_CHECKING:
     from swarm.code.dependencies import Dependencies

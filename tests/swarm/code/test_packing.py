@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.errors import ConfigurationError
-from swarm.formatting.secrets import find_secret_files
+from swarm.privacy.files import find_secret_files
 from tests.package_index import write_files
 from tests.swarm.code.projects import collect, git, install, list_paths, list_pins
 
@@ -76,7 +76,7 @@ def test_ignored_modules_are_reported_and_not_sent(project):
         ("innocent.txt", "it is hidden"),
     ],
 )
-def test_secrets_are_not_sent_even_if_they_are_named(project, name, reason):
+def test_a_private_file_is_sent_only_if_it_is_named_by_itself(project, name, reason):
     content = "-----BEGIN OPENSSH " + "PRIVATE KEY-----" if name == "id_ed25519" else ""
     files = {"job.py": "", ".gitignore": "*.tmp", ".secret": "", "data/table.csv": "", f"data/{name}": content}
     if name == "innocent.txt":
@@ -85,8 +85,9 @@ def test_secrets_are_not_sent_even_if_they_are_named(project, name, reason):
     bundle = collect(project, files, "data")
     assert list_paths(bundle) == ["data/table.csv", "job.py"]
     assert bundle.warnings == (f"These files are not sent:\n  data/{name}: {reason}",)
-    with pytest.raises(ConfigurationError, match=f"cannot be included, because {reason}"):
-        collect(project, {}, f"data/{name}")
+    bundle = collect(project, {}, f"data/{name}")
+    assert list_paths(bundle) == [f"data/{name}", "job.py"]
+    assert bundle.warnings == (f"These files are sent, and workers' owners can read them:\n  data/{name}: {reason}",)
 
 
 @pytest.mark.parametrize("name", ["*.py", "job", "~/.netrc"])
@@ -130,7 +131,7 @@ def test_files_in_hidden_directories_are_not_sent(project):
     (project / "data" / "link").symlink_to(project / ".aws" / "credentials")
     assert list_paths(collect(project, {}, "data")) == ["data/table.csv", "job.py"]
     with pytest.raises(ConfigurationError, match="it is hidden"):
-        collect(project, {}, ".aws/credentials")
+        collect(project, {}, ".aws")
 
 
 @pytest.mark.parametrize("seed", range(25))
@@ -181,9 +182,10 @@ def test_private_modules_are_sent_only_if_they_are_imported(project):
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 @pytest.mark.parametrize("text", [KEY, KEY.replace("\n", "\r\n"), KEY.replace("\n", " "), json.dumps({"a": KEY})])
 def test_a_key_is_found_anywhere_in_a_file(project, text, encoding):
-    (project / "notes.txt").write_text(" " * (2**20 - 20) + text, encoding=encoding)
-    with pytest.raises(ConfigurationError, match="it looks like a key"):
-        collect(project, {"job.py": ""}, "notes.txt")
+    (project / "data").mkdir()
+    (project / "data/large.txt").write_text(" " * (2**20 - 20) + text, encoding=encoding)
+    (project / "data/small.txt").write_text(text, encoding=encoding)
+    assert list_paths(collect(project, {"job.py": ""}, "data")) == ["job.py"]
 
 
 def test_a_link_out_of_the_project_is_named(project):

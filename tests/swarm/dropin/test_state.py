@@ -9,10 +9,10 @@ import pytest
 
 from swarm.dropin.options import parse_options
 from swarm.dropin.places import OtherMachines
-from swarm.dropin.settings import list_variables
 from swarm.errors import ApiError, ConfigurationError
 from swarm.launcher.budget import Budget
 from swarm.pool.swarms import Processes
+from swarm.privacy.variables import list_variables
 from swarm.wire.workers import KindSupport
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
@@ -181,10 +181,9 @@ pool.run()
     assert run_program(tmp_path, program) == ["<class '__main__.Outer.Inner'>"]
 
 
-def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named(monkeypatch):
-    monkeypatch.setenv("PAGER", "another")
-    assert "PAGER" not in list_variables([])
-    assert "PAGER" in list_variables(["PAGER"])
+def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named():
+    assert "PAGER" not in list_variables([], {"PAGER": "another"})
+    assert "PAGER" in list_variables(["PAGER"], {"PAGER": "another"})
 
 
 def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):

@@ -27,12 +27,14 @@ class Root:
         self.blocks.update(blocks)
         self.received += b"".join(data for _, data in blocks)
 
-    def share(self, path):
+    def share(self, path, *others):
         self.received = b""
-        layout = build_layout(check_paths([path]))
+        layout = build_layout(check_paths([path, *others]))
         listing = Listing(layout, layout.shared)
         snapshot = Snapshot(layout.shared, listing.stamps, lambda *_: None)
-        self.withheld = {os.path.relpath(one, path) for one in listing.withheld | snapshot.withheld}
+        withheld = [*listing.withheld, *(one for one, decision in snapshot.decisions.items() if not decision.is_sent)]
+        self.withheld = {os.path.relpath(one, path) for one in withheld}
+        self.doubtful = {os.path.relpath(one, path) for one in snapshot.decisions} - self.withheld
         snapshot.upload(self, "job", lambda *_: None)
         return self.received
 
@@ -66,6 +68,28 @@ def test_private_files_stay_and_are_named(data):
         ".gitignore",
         "loop",
     }
+
+
+def test_the_keys_of_the_swarm_stay_and_other_logins_are_named(data, monkeypatch):
+    key = "srq_" + "SECRET" * 7 + "1"
+    own = {"swarm/profile.json": f'{{"key": "{key}"}}', "root/swarm.key": "", "root/wallet.json": "SECRET"}
+    logins = {"hub/token": "x", "me_accessKeys.csv": "x", "rclone.conf": "x", "run.ipynb": "out: planted-token-7"}
+    write_files(data, own | logins | {"rows.csv": "timestamp,1"})
+    root = Root()
+    assert b"SECRET" not in root.share(data)
+    assert (root.withheld, root.doubtful) == ({"swarm/profile.json", "root"}, logins.keys() - {"run.ipynb"})
+    monkeypatch.setenv("API_TOKEN", "planted-token-7")
+    monkeypatch.setenv("SORT_KEY", "timestamp")
+    root.share(data)
+    assert root.doubtful == logins.keys()
+
+
+def test_a_file_that_is_named_by_itself_is_sent_with_a_warning(data):
+    write_files(data, {"water.key": "WATER", "token.json": "WORDS", "other.key": "SECRET"})
+    root = Root()
+    sent = root.share(data, data / "water.key", data / "token.json")
+    assert (sent.count(b"WATER"), sent.count(b"WORDS"), sent.count(b"SECRET")) == (1, 1, 0)
+    assert (root.withheld, root.doubtful) == ({"other.key"}, {"water.key", "token.json"})
 
 
 def test_a_later_run_sends_only_what_has_changed(data):

@@ -1,0 +1,85 @@
+"""The decision whether a file is sent, and whether that needs a warning."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from swarm.formatting.counts import format_list
+from swarm.formatting.paths import show_path
+from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_file, is_key_name
+from swarm.privacy import names, search
+from swarm.privacy.known import list_secrets, read_text
+
+__all__: list[str] = []
+
+#: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so they only get a warning.
+_LOGIN_NAME: Final = re.compile(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
+_MAX_LISTED: Final = 50
+
+
+class Decision(NamedTuple):
+    """Whether a file is sent. One that is sent has a reason only if it needs a warning."""
+
+    is_sent: bool
+    reason: str | None = None
+
+
+def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = False) -> Decision:
+    """Decide on a regular file, or raise ``OSError``. Whoever lists a directory applies ``check_private`` first.
+
+    Args:
+        path: The file.
+        known: The result of ``list_secrets``.
+        is_named: The user has named this file by itself, so it is sent whatever it is.
+    """
+    text = read_text(path)
+    if is_key_name(path.name) or (is_key_file(path) if text is None else has_private_key(text)):
+        return Decision(is_named, names.KEY)
+    if search.OWN_KEY.search(text or b"") or (is_named and names.is_data_directory(str(path.parent))):
+        return Decision(is_named, names.OWN_KEY)
+    if is_credential_name(path.name) or _LOGIN_NAME.fullmatch(path.name):
+        return Decision(True, names.CREDENTIALS)
+    if finding := next(search.search_data(text or b"", known), None):
+        return Decision(True, f"it has {finding}")
+    return Decision(True)
+
+
+def describe_decisions(decisions: Mapping[Path, Decision], limit: int = _MAX_LISTED) -> Iterator[str]:
+    """Yield a list of the files that stay here, and one of those that are sent with a warning."""
+    for is_sent, heading in (
+        (False, "These files are not sent:"),
+        (True, "These files are sent, and workers' owners can read them:"),
+    ):
+        lines = [
+            f"{show_path(path)}: {decision.reason}"
+            for path, decision in sorted(decisions.items())
+            if decision.is_sent == is_sent and decision.reason is not None
+        ]
+        if lines:
+            yield format_list(heading, lines, len(lines) if is_sent else limit)
+
+
+def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
+    """Yield what deserves a warning when everything at or below a path is sent, with the reason. Links are followed."""
+    known = list_secrets()
+    visited = set()
+    pending = [top]
+    while pending:
+        path = pending.pop()
+        target = Path(os.path.realpath(path)) if path.is_symlink() else path
+        if any(map(is_credential_name, (path.name, target.name, target.parent.name))):
+            yield path, names.CREDENTIALS
+        elif path.is_file():
+            reasons = (decide_file(one, known).reason for one in {path, target})
+            if reason := next(filter(None, reasons), None):
+                yield path, reason
+        if not path.is_dir() or path.name in (".git", "site-packages") or path.resolve() in visited:
+            continue
+        visited.add(path.resolve())
+        if reason := names.check_directory(str(path)):  # an environment's packages have keys for their tests
+            yield path, reason
+        pending += sorted(path.iterdir(), reverse=True)

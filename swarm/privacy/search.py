@@ -1,0 +1,115 @@
+"""The search for passwords and tokens in a pickle, in source code or in a text file."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from swarm.formatting.secrets import TOKEN_FORMATS, has_private_key
+from swarm.privacy.values import is_likely_secret, is_placeholder, is_random, is_word
+
+__all__: list[str] = []
+
+#: Values are recognised by their names only in this much of the data, because that search is slow.
+_CHUNK_BYTES: Final = 128 * 1024
+#: More than a token needs to be recognised.
+_OVERLAP_BYTES: Final = 512
+_MAX_NAME_BYTES: Final = 40
+#: Tokens and URLs have long runs of these characters. Arrays and prose have none, and can be skipped.
+_TOKEN_CHARACTERS: Final = bytes(1 if re.match(rb"[\w.:/@+-]", bytes([code])) else 0 for code in range(256))
+_LONG_RUN: Final = b"\1" * 14
+
+#: This project's API keys.
+OWN_KEY: Final = re.compile(rb"s(?:rq|op|wk)_[\w-]{43}(?![\w-])")
+#: The keys of GitLab, Hugging Face, OpenAI and Anthropic, and the webhooks of Slack and Discord. They are not among
+#: ``TOKEN_FORMATS``, because a variable that matches those stays here even if the code names it.
+_FURTHER_FORMATS: Final = (
+    r"glpat-[\w-]{20}",
+    r"hf_[A-Za-z0-9]{30}",
+    r"sk-(?=[\w-]*\d)[\w-]{20}",
+    r"hooks\.slack\.com/services/\w+/\w+/\w{8}",
+    r"discord\.com/api/webhooks/\d+/[\w-]{8}",
+)
+_TOKEN: Final = re.compile("|".join([*TOKEN_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
+_URL_CREDENTIALS: Final = re.compile(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
+#: The end of a name, and its value: in quotes, up to the end of a line or a parameter, or as a pickle's next string.
+_ASSIGNMENT: Final = re.compile(
+    rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w-]key))
+    (?:(?:\\?["'])?[ ]*(?::[ ]*str[ ]*)?[:=][ ]*
+        (?:b?\\?["'](?P<quoted>[^"'\s\\]{6,200})\\?["']|(?P<bare>[\w+/.@!$#%*-]{6,200}=*)(?=[;&\r\n\x94"']|\Z))
+    |\x94\x8c(?P<length>[\x06-\xc8]))""",
+    re.VERBOSE,
+)
+_TEXT: Final = re.compile(rb"[!-~]{6}")
+#: Without quotes, such a value is probably code.
+_IDENTIFIER: Final = re.compile(rb"[A-Za-z_.]+|[A-Za-z\d]{0,12}([_.][A-Za-z\d]{0,12})+")
+_NAME_START: Final = re.compile(rb"[\w-]*\Z")
+
+
+def search_data(data: bytes, known: Mapping[bytes, str]) -> Iterator[str]:
+    """Yield a description of each secret in some data. A description never has the secret itself.
+
+    Args:
+        data: A pickle, or text in an encoding that extends ASCII.
+        known: The name of each value that is known to be a secret.
+    """
+    for value, name in known.items():
+        if value in data:
+            yield f"the value of {name}"
+            data = data.replace(value, b"\0" * len(value))  # it needs no second description
+    if len(data) < _OVERLAP_BYTES and not _TEXT.search(data):  # most calls have only a few numbers
+        return
+    if has_private_key(data):
+        yield "the header of a private key"
+    yield from dict.fromkeys(_search_formats(data))
+    yield from dict.fromkeys(_search_assignments(data[:_CHUNK_BYTES]))
+
+
+def _search_formats(data: bytes) -> Iterator[str]:
+    for start in range(0, len(data), _CHUNK_BYTES):
+        chunk = data[start : start + _CHUNK_BYTES + _OVERLAP_BYTES]
+        if len(chunk) > _OVERLAP_BYTES and _LONG_RUN not in chunk.translate(_TOKEN_CHARACTERS):
+            continue
+        if any(map(_is_token, _TOKEN.finditer(chunk))):
+            yield "an access token"
+        if any(map(_has_password, _URL_CREDENTIALS.finditer(chunk))):
+            yield "a URL with a password"
+
+
+def _is_token(match: re.Match[bytes]) -> bool:
+    before = match.string[max(0, match.start() - 2) : match.start()]
+    if len(before) == 2 and before.isalnum():  # in a pickle, one character before a string is its length
+        return False
+    rest = re.match(rb"[\w.~+/-]*", match.string[match.end() : match.end() + _OVERLAP_BYTES])
+    assert rest is not None  # noqa: S101 -- it may be empty
+    text = (match[0] + rest[0]).decode("latin-1")
+    if text.startswith(("AKIA", "ASIA")):  # a protein sequence goes on
+        return not rest[0][:1].isalnum()
+    value = text.rpartition(" ")[2].rstrip(".")
+    return not (text.startswith("BEGIN") or is_word(value) or is_placeholder(value)) or is_random(value)
+
+
+def _has_password(match: re.Match[bytes]) -> bool:
+    if match[2] is None:
+        return is_random(match[1].decode())
+    return not is_placeholder(match[2].decode())
+
+
+def _search_assignments(data: bytes) -> Iterator[str]:
+    for match in _ASSIGNMENT.finditer(data.lower()):
+        if match["length"]:
+            value = data[match.end() : match.end() + ord(data[match.start("length") : match.end()])]
+        else:
+            value = data[slice(*match.span("quoted" if match["quoted"] else "bare"))]
+        if match["bare"] and _IDENTIFIER.fullmatch(value):
+            continue
+        name = _read_name(data, match)
+        if b" " not in value and is_likely_secret(name, value.decode(errors="replace")):
+            yield f"a value for {name}"
+
+
+def _read_name(data: bytes, match: re.Match[bytes]) -> str:
+    start = _NAME_START.search(data, max(0, match.start() - _MAX_NAME_BYTES), match.start())
+    assert start is not None  # noqa: S101 -- it may be empty
+    return data[start.start() : match.end("ending")].decode()

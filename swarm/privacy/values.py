@@ -1,0 +1,79 @@
+"""The judgement of one named value. Withholding a variable needs less evidence than a warning does."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Final
+
+__all__: list[str] = []
+
+_MIN_PASSWORD_CHARS: Final = 6
+#: A shorter value is more likely to be a token of a text.
+_MIN_TOKEN_CHARS: Final = 12
+#: A longer value without a dot or a slash may be a passphrase.
+_MAX_WORD_CHARS: Final = 20
+
+_PASSWORD_NAME: Final = re.compile(
+    r"(?i)(password\d?|passwd|passphrase|secret(_value)?|(access|account|api|auth|private|secret)[_-]?key)$"
+)
+#: These also occur in names such as ``first_pass``.
+_SHORT_PASSWORD_NAME: Final = re.compile(r"(?i)(?<![a-z])(pass|pwd?)$")
+_TOKEN_NAME: Final = re.compile(r"(?i)(?<!page)(?<!page_)(?<!next)(?<!next_)token$")
+_KEY_NAME: Final = re.compile(r"(?i)(?<!public)(?<!pub)[_-]key$")
+#: Even a number or a word may be a secret if its variable has such a name.
+_SUSPECT_NAME: Final = re.compile(r"(?i)(?<![a-z])(auth|cred|pass|pepper|pin|priv|pw|salt)")
+#: The gap in a template, an example, the name of another variable, or a special token of a language model.
+_PLACEHOLDER: Final = re.compile(
+    r"[<\[].*[>\]]|.*(\{.*\}|%[s(]).*|\$\w+|\*+|[A-Z_]+_(KEY|PASSWORD|SECRET|TOKEN)"
+    r"|(?i:.*(\.\.\.|xxx|your|changeme).*|(my[_-]?)?(pass|passwd|password|pwd|secret))"
+)
+_LONG_RUN: Final = re.compile(r"[A-Za-z\d]{16,}")
+_NUMBERS: Final = re.compile(r"-?\d{1,12}(\.\d+)?([eE]-?\d+)?([,;: ] ?-?\d{1,12}(\.\d+)?)*")
+_HOST: Final = re.compile(r"([a-z][a-z\d+]*://)?(([a-z\d-]+\.)+[a-z]{2,12}|[\d.]{7,15}|[a-z-]+)(:\d+)?(/v?\d{0,2})?")
+#: A part of a word, as in ``eu-west-1``, ``UTF8`` or ``-Xmx4g``.
+_SYLLABLE: Final = re.compile(r"([A-Z]?[a-z]{0,15}|[A-Z]{0,15})(\d{1,8}[A-Za-z]{0,2})?")
+
+
+def is_plain(value: str) -> bool:
+    """Return whether a value is a number, a path, a host name, a word or some options of a command."""
+    if _NUMBERS.fullmatch(value) or os.path.exists(os.path.expanduser(value)):
+        return True
+    if _HOST.fullmatch(value) and ("." in value or ":" in value):
+        return True
+    if "://" in value or not all(map(_SYLLABLE.fullmatch, re.split(r"[-_./:~=, ]", value))):
+        return False
+    return len(value) <= _MAX_WORD_CHARS or "/" in value or value.startswith("-")
+
+
+def is_placeholder(value: str) -> bool:
+    return _PLACEHOLDER.fullmatch(value) is not None
+
+
+def is_random(value: str) -> bool:
+    """Return whether a value has a long run of letters with digits in several places, unlike ``Ec2InstanceLimits``."""
+    return any(len(re.findall(r"\d+", run)) > 1 for run in _LONG_RUN.findall(value))
+
+
+def may_be_secret(name: str, value: str) -> bool:
+    return bool(value) and (_SUSPECT_NAME.search(name) is not None or not is_plain(value))
+
+
+def is_likely_secret(name: str, value: str) -> bool:
+    """Return whether a name announces a secret, and its value fits. ``SORT_KEY=timestamp`` is none."""
+    if len(value) < _MIN_PASSWORD_CHARS or is_placeholder(value):
+        return False
+    if value.startswith(("/", "./", "~/", "http://", "https://")) and not is_random(value):
+        return False
+    if _PASSWORD_NAME.search(name):
+        return True
+    if _SHORT_PASSWORD_NAME.search(name):
+        return not (value.isalpha() or _NUMBERS.fullmatch(value))
+    if _TOKEN_NAME.search(name):
+        return len(value) >= _MIN_TOKEN_CHARS and (is_random(value) or not is_word(value))
+    return _KEY_NAME.search(name) is not None and is_random(value)
+
+
+def is_word(value: str) -> bool:
+    """Return whether a value is an identifier without digits, or two words with a hyphen."""
+    return re.fullmatch(r"[^\W\d]+([-.][^\W\d]+)?", value) is not None

@@ -1,0 +1,124 @@
+"""The choice of the environment variables that a drop-in sends."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from swarm.content.environment import MACHINE_VARIABLES, THREAD_VARIABLES, Kind, Observation, stamp_variable
+from swarm.formatting.secrets import is_secret_variable
+from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.values import may_be_secret
+
+__all__: list[str] = []
+
+#: These describe the machine. Numerical libraries and Jupyter set the last ones.
+_LOCAL_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
+#: Jupyter sets these for its own display.
+_DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
+_LOCAL_NAMES: Final = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | _DISPLAY_VARIABLES
+
+
+def list_variables(named: Collection[str], environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that the caller has named, and those that the program has set and workers do not."""
+    variables = {}
+    for name, value in environment.items():
+        is_local = name.startswith(_LOCAL_PREFIXES) or name in _LOCAL_NAMES
+        is_set = value != INITIAL_VARIABLES.get(name)
+        if name in named or (is_set and not is_local):
+            variables[name] = value
+    return variables
+
+
+def list_words(code: str) -> set[str]:
+    """Return the words with which some code may name a variable."""
+    return set(re.findall(r"\w+", code.upper()))
+
+
+class Variables:
+    """The program's variables at one moment. Only the caller's options and its own code can make one go.
+
+    Args:
+        values: The result of ``list_variables``.
+        named: The variables that the caller has named.
+        named_files: The real paths that it has named. Those files are sent, so their values are not private.
+        settings: The values in its private files.
+        secrets: The check of its pickles.
+
+    Attributes:
+        eligible: The variables that may be sent.
+        secret: The names of the others, which are never sent.
+        private: The eligible ones that came from a private file. They are sent only once the code names them.
+    """
+
+    def __init__(
+        self,
+        values: Mapping[str, str],
+        named: Collection[str],
+        named_files: Collection[str],
+        settings: Iterable[Setting],
+        secrets: SecretCheck,
+    ) -> None:
+        self.values: Final = values
+        self.eligible: Final = {
+            name: value
+            for name, value in self.values.items()
+            if secrets.is_public(value) and (name in named or not is_secret_variable(name, value))
+        }
+        self.secret: Final = self.values.keys() - self.eligible.keys()
+        settings = [one for one in settings if str(one.file) not in named_files]
+        self.private: Final = {
+            name
+            for name, value in self.eligible.items()
+            if name not in named and may_be_secret(name, value) and _comes_from(settings, name, value)
+        }
+        self._words: Final[set[str]] = set()
+
+    @property
+    def withheld(self) -> set[str]:
+        return self.secret | {name for name in self.private if name.upper() not in self._words}
+
+    @property
+    def sent(self) -> dict[str, str]:
+        withheld = self.withheld
+        return {name: value for name, value in self.eligible.items() if name not in withheld}
+
+    def add_words(self, words: Iterable[str]) -> dict[str, str]:
+        """Note the words of further code that is sent, and return the variables that go because of them."""
+        earlier = self.withheld
+        self._words.update(words)
+        return {name: self.eligible[name] for name in sorted(earlier - self.withheld)}
+
+    def find_missed(self, observations: Iterable[Observation]) -> str | None:
+        """Return a variable that a worker's process has looked for, and that it lacked because it was withheld."""
+        for kind, observed in observations:
+            if kind in (Kind.VARIABLE, Kind.ALL_VARIABLES):
+                for name in sorted(self.secret | self.private):
+                    if self._is_missed(name, kind, observed):
+                        return name
+        return None
+
+    def _is_missed(self, name: str, kind: str, observed: str) -> bool:
+        if observed == stamp_variable(name, None):  # it may have been sent since
+            return True
+        if name not in self.withheld:
+            return False
+        if kind == Kind.ALL_VARIABLES:  # pydantic-settings selects variables by a prefix that the code gives it
+            prefixes = (name[: underscore.end()].upper() for underscore in re.finditer("_", name))
+            return name in self.private and not self._words.isdisjoint(prefixes)
+        if observed.endswith("*"):
+            return name.startswith(observed[:-1])
+        return observed.rpartition("=")[0] == name and observed != stamp_variable(name, self.values[name])
+
+
+def _comes_from(settings: Iterable[Setting], name: str, value: str) -> bool:
+    """Return whether a file sets a variable, or has a secret that the program has copied into it."""
+    for setting in settings:
+        if setting.name.upper() == name.upper() or setting.value == value:
+            return True
+        is_copied = len(setting.value) >= MIN_SECRET_CHARS and setting.value in value
+        if is_copied and may_be_secret(setting.name, setting.value):
+            return True
+    return False

@@ -1,0 +1,171 @@
+"""A program's secrets either stay on its machine, or are named before they leave."""
+
+import pytest
+
+from tests.acceptance.harness import Scene
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+
+pytestmark = pytest.mark.xdist_group("secrets")  # so that the swarm is started only once
+
+STAYING = {"DB_PW": "stays7hunter", "OPENAI": "sk-stays8Zr2LmX0vT5nB7kD3wY", "API_TOKEN": "stays-token-value"}
+DOTENV = STAYING | {"REGION": "eu-west-1", "SERVICE": "named9Zr2LmX0vT5nB7k", "SIGNING": "object8Zr2LmX0vT5nB7k"}
+START = """
+import concurrent.futures, multiprocessing, os, sys
+if os.path.exists(DOTENV := os.path.join(os.path.dirname(__file__), ".env")):
+    os.environ.update(line.split("=") for line in open(DOTENV).read().split())
+"""
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("secrets")) as scene:
+        caller = Caller(Lab(scene))
+        write_files(caller.home, {"app/.env": "".join(f"{name}={value}\n" for name, value in DOTENV.items())})
+        yield caller
+
+
+def compare(caller, source, *options):
+    write_files(caller.home, {"app/main.py": START + source})
+    messages, functions = caller.compare("app/main.py", options=options)
+    return " ".join(messages.split()), functions
+
+
+def test_planted_values_stay_or_are_named(caller):
+    source = """
+import sqlite3, types, helper
+SMTP_PASSWORD = "script-planted"
+database = sqlite3.connect(":memory:")
+settings = types.SimpleNamespace(batch=2, signer=os.environ["SIGNING"])
+URL = "postgresql://app:url-planted@db.example/app"
+def work(number):
+    names = [name for name in os.environ if name.isupper() and os.environ[name].startswith(("stays", "sk-"))]
+    assert not (names and os.path.exists("/.swarm")), f"a sandbox has {names}"
+    return settings.batch * number, len(URL), bool(database), helper.SERVICE, os.environ["REGION"]
+print(multiprocessing.Pool().map(work, range(2)))
+"""
+    files = {"helper.py": "import os\nSERVICE = len(os.environ['SERVICE'])\nAPI_KEY = 'module-planted'"}
+    files |= {"data/rclone.conf": "", "data/profile.json": caller.lab.keys["alice"], "data/.gitignore": ""}
+    write_files(caller.home / "app", files)
+    messages, functions = compare(caller, source, "--files", "app/data")
+    assert functions == {"main.work"}
+    for notice in (
+        "Sending these environment variables: REGION, SERVICE, SIGNING",
+        "stay here: API_TOKEN, DB_PW, OPENAI To send a variable, use swarm python --env",
+        "the global settings: the value of SIGNING in .env",
+        "the global URL: a URL with a password",
+        "the top level of the script: a URL with a password, a value for SMTP_PASSWORD",
+        "app/helper.py: it has a value for API_KEY",
+        "app/data/rclone.conf: it may have credentials",
+        "not sent: app/data/.gitignore: it is hidden app/data/profile.json: it has a key of the swarm",
+    ):
+        assert notice in messages
+    assert "planted" not in messages
+    stored = b"".join(file.read_bytes() for file in caller.lab.worker.data.rglob("*") if file.is_file())
+    assert b"module-planted" in stored
+    assert caller.lab.keys["alice"].encode() not in stored
+
+
+@pytest.mark.parametrize("pool", ["fork", "joblib"])
+def test_a_call_that_looks_for_a_withheld_variable_runs_here(caller, pool):
+    source = """
+import string, joblib
+PADDING = "x" * 100_000
+def look(name, padding):
+    value = string.Template(f"${name}").safe_substitute(os.environ)  # a library looks, and tolerates the gap
+    print(name, file=open("app/results/log", "a"))
+    return value, len(padding + PADDING)
+def run(function, items):
+    if POOL == "joblib":
+        return joblib.Parallel(2)(joblib.delayed(function)(*item) for item in items)
+    return pool.starmap(function, items)
+os.makedirs("app/results", exist_ok=True)
+open("app/results/log", "w").close()
+pool = multiprocessing.Pool(2) if POOL == "fork" else None
+print(run(look, [(name, "y" * 50_000) for name in ["REGION", "DB_PW", "OPENAI", "REGION"]]))
+print(sorted(open("app/results/log")), run(pow, [(2, 3)]))
+"""
+    messages, functions = compare(caller, f"POOL = {pool!r}\n{source}", "--files", "app/results")
+    assert "main.look() runs on this machine, because it needs the variable" in messages
+    assert "pow() runs" not in messages
+    assert "builtins.pow" in functions
+
+
+def test_a_failing_initializer_and_an_unread_future_also_run_here(caller):
+    source = """
+def connect(name):
+    global LENGTH
+    LENGTH = len(os.environ[name])
+def show():
+    print(LENGTH)
+concurrent.futures.ProcessPoolExecutor(initializer=connect, initargs=["API_TOKEN"]).submit(show)
+"""
+    assert "needs the variable API_TOKEN" in compare(caller, source)[0]
+
+
+def test_with_a_label_such_a_call_fails_with_the_remedy(caller):
+    source = "print(multiprocessing.Pool().map(os.getenv, ['DB_PW']))"
+    write_files(caller.home, {"app/main.py": START + source})
+    options = ["--label", "sandbox:files"]
+    done = caller.run(SWARM, "python", *options, "app/main.py")
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "use swarm python --env DB_PW" in done.stderr
+    assert compare(caller, source, *options, "--env", "DB_PW")[1] == {"os.getenv"}
+
+
+def test_a_later_call_may_name_a_variable(caller):
+    source = """
+def first(): return 1
+def second(): return os.popen("echo $DB_PW").read()
+pool = multiprocessing.Pool(1)
+print(pool.apply(first), pool.apply(second))
+"""
+    messages, functions = compare(caller, source)
+    assert functions == {"main.first", "main.second"}
+    assert "Sending these environment variables: DB_PW" in messages
+
+
+def test_each_file_gets_one_decision(caller):
+    files = {"pkg/__init__.py": "def f(): return 1", "pkg/local_settings.py": "", ".gitignore": "local_*"}
+    files |= {"secrets.py": "", ".env": "DB_PW=hunter22\nREGION=eu-west-1"}
+    source = "import multiprocessing, pkg, secrets\nprint(multiprocessing.Pool().apply(pkg.f))"
+    write_files(caller.home / "one", files | {"main.py": source})
+    listing = caller.run(SWARM, "python", "--dry-run", "--files", "one", "one/main.py").stdout
+    for text in (listing, caller.compare("one/main.py", options=["--files", "one"])[0]):
+        sent, _, withheld = text.partition("These files are not sent:")
+        assert "  one/pkg/local_settings.py: Git ignores it" in sent
+        assert "local_settings" not in withheld
+        assert text.count("one/secrets.py: it may have credentials") == 1
+    assert "if the program loads one/.env:\n  DB_PW stays here\n  REGION is sent\n" in listing
+
+
+@pytest.mark.parametrize("options", [[], ["--local"]])
+def test_a_closed_pool_lets_go_of_the_globals(caller, options):
+    source = """
+import concurrent.futures, csv, joblib, multiprocessing
+def square(number): return number * number
+def map_and_close():
+    pool = multiprocessing.Pool(2)
+    results = pool.imap(square, range(4))
+    pool.close()
+    return pool, list(results)
+def use_executor():
+    with concurrent.futures.ProcessPoolExecutor(2) as pool:
+        return pool, list(pool.map(square, range(4)))
+def use_joblib():
+    pool = joblib.Parallel(2)
+    return pool, pool(joblib.delayed(square)(number) for number in range(4))
+for run in (map_and_close, use_executor, use_joblib):
+    writer = csv.writer(open("out.csv", "w"))
+    pool, values = run()
+    writer.writerow(values)
+    del writer
+    print(open("out.csv").read())
+out = open("out.txt", "w")
+pool = multiprocessing.Pool(2)
+out.write(str(pool.apply(square, [3])))
+out = open("out.txt")
+print(out.read())
+"""
+    caller.compare("-c", source, options=options)

@@ -1,0 +1,106 @@
+"""The recognition of secrets in text and in pickles, and its silence about ordinary data."""
+
+import argparse
+import functools
+import json
+import pickle
+import random
+
+import pytest
+
+from swarm.errors import ConfigurationError
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.search import search_data
+
+RANDOM = "q8Zr2LmX0vT5nB7kD3wY9cF1hJ6sA4eG2pUo"
+HEADER = "-----BEGIN RSA " + "PRIVATE KEY-----\n"
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        "postgresql://app:hunter22@db.example/app",
+        "redis://:" + RANDOM + "@cache:6379",
+        f"https://{RANDOM}@git.example/app.git",
+        "AKIA" + "IOSFODNN7EXAMPLE",
+        "ghp_" + RANDOM,
+        "hf_" + RANDOM,
+        "sk-proj-" + RANDOM,
+        "srq_" + RANDOM + "abcdefg",
+        "https://hooks.slack.com/services/T01/B02/" + RANDOM,
+        f"AccountName=lab;AccountKey={RANDOM}==;EndpointSuffix=example",
+        "Server=db;Uid=app;Pwd=hunter22;",
+        f"https://api.example/rows?api_key={RANDOM}&page=2",
+        {"Authorization": "Bearer " + RANDOM},
+        {"password": "correcthorse"},
+        {"_secret_value": "hunter22"},
+        argparse.Namespace(batch=3, token="planted-token-7"),
+        functools.partial(print, api_key="planted7"),
+    ],
+)
+def test_a_secret_is_found_in_a_pickle_and_in_text(value):
+    noise = random.Random(1).randbytes(1000)
+    for data in (pickle.dumps([noise, value, 1]), repr(value).encode()):
+        (finding, *_) = search_data(data, {})
+        assert not any(secret in finding for secret in (RANDOM, "hunter", "planted", "horse"))
+
+
+@pytest.mark.parametrize(
+    "line", ['SMTP_PASSWORD = "planted"', "password: hunter22\r\n", "secret_access_key = " + RANDOM]
+)
+def test_a_setting_is_found_by_its_name(line):
+    assert any(search_data(line.encode(), {}))
+
+
+def test_a_token_is_found_anywhere_in_a_large_pickle():
+    rng = random.Random(1)
+    for size_bytes in (131_072 - 40, 131_072, 700_000):
+        assert list(search_data(pickle.dumps([rng.randbytes(size_bytes), "ghp_" + RANDOM]), {})) == ["an access token"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "rows.sort(key=lambda row: row.time)\nconnect(password=args.password)\npassword = getpass()",
+        'URL = f"postgresql://{user}:{password}@{host}/db"\nOTHER = "mysql://%s:%s@db/app"',
+        'api_key = "YOUR_API_KEY"\nsecret = "<secret>"\nPASSWORD = "${DB_PASSWORD}"',
+        "git clone ssh://git@example.org/app; Bearer authentication and Bearer securities.",
+        json.dumps([{"key": RANDOM, "token": "internationalisation", "pass": "failed", "sort_key": "timestamp"}]),
+        json.dumps({"pad_token": "<|endoftext|>", "unk_token": "[UNKNOWN_WORD]", "nextPageToken": RANDOM}),
+        ">sp|P1\nMAKIAGGLLVAAVLLAASLTTQASIAELKKAVEDGKLTAEQ\nASIALLGGVAAGLLAAQTTEELKRQ",
+        "a risk-assessment-framework-for-2024-and-beyond, task-specific-models-of-the-year-2020",
+    ],
+)
+def test_ordinary_text_has_no_secret(text):
+    assert list(search_data(text.encode(), {})) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("SORT_KEY", "timestamp"),
+        ("S3_KEY", "raw/2024/sales.csv"),
+        ("PAD_TOKEN", "<|endoftext|>"),
+        ("SESSION", "baseline_b"),
+    ],
+)
+def test_a_doubtful_variable_only_gets_a_warning(monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    assert SecretCheck(()).check(pickle.dumps({value: 1}), "a row") == [f"the value of {name}"]
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("DB_PASSWORD", "postgres"), ("API_TOKEN", "planted-token-value"), ("OPENAI_KEY", RANDOM)]
+)
+def test_the_value_of_a_secret_variable_is_refused_unless_it_is_named(monkeypatch, name, value):
+    monkeypatch.setenv(name, value)
+    with pytest.raises(ConfigurationError, match=f"secret variable {name}"):
+        SecretCheck(()).check(pickle.dumps([value]), "a row")
+    assert SecretCheck([name]).check(pickle.dumps([value]), "a row") == []
+
+
+def test_a_quoted_header_gets_a_warning_and_a_key_is_refused():
+    assert SecretCheck(()).check(pickle.dumps(f"Help!\n{HEADER}MIIEexample...\n"), "a post")
+    for body in (RANDOM * 2, f"Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,0A1B\n\n{RANDOM * 2}"):
+        with pytest.raises(ConfigurationError, match="has a private key"):
+            SecretCheck(()).check(pickle.dumps(HEADER + body), "a post")

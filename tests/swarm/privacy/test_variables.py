@@ -1,0 +1,102 @@
+"""The choice of the variables that leave."""
+
+import sys
+
+import pytest
+
+from swarm.content.environment import Kind, stamp_variable
+from swarm.privacy.known import list_secrets, list_settings
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.variables import Variables, list_words
+
+PRIVATE = {
+    "DB_PW": "hunter2",
+    "PIN": "4711",
+    "OPENAI": "sk-q8Zr2LmX0vT5nB7kD3wY",
+    "ALERTS": "https://chat.example/hooks/abc",
+    "STORAGE": "AccountName=lab;AccountKey=q8Zr2LmX0vT5==",
+    "APP_PHRASE": "correct-horse-battery-staple",
+}
+PLAIN = {
+    "BATCH": "64",
+    "RATE": "1e-3",
+    "REGION": "eu-west-1",
+    "MODEL": "gpt-4o-mini",
+    "DEBUG": "True",
+    "HOST": "db-1.c9akciq32.eu-west-1.rds.example.com:5432",
+    "ENDPOINT": "http://localhost:9000",
+    "DATA": "/srv/data/2024/run_17",
+    "JAVA_OPTS": "-Xmx4g -Dfile.encoding=UTF8",
+    "EMPTY": "",
+}
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    (tmp_path / "app").mkdir()
+    monkeypatch.chdir(tmp_path / "app")
+
+    def load(values, *, file=".env", line="{}={}\n", encoding="utf-8", named=(), named_files=(), others=()):
+        path = (tmp_path / "app" / file).resolve()
+        path.parent.mkdir(exist_ok=True)
+        path.write_text("# settings\n" + "".join(line.format(*item) for item in values.items()), encoding=encoding)
+        values = values | dict(others)
+        for name, value in values.items():
+            monkeypatch.setenv(name, value)
+        files = [str(path.with_name(name)) for name in named_files]
+        return Variables(values, named, files, list_settings(), SecretCheck(named))
+
+    return load
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"file": "../.env"},
+        {"file": "prod.env", "line": "export {}='{}'  # a comment\r\n", "encoding": "utf-8-sig"},
+        {"file": ".env.local", "line": '{} = "{}"\r\n', "encoding": "utf-16"},
+    ],
+)
+def test_values_that_could_be_secret_stay_and_plain_settings_go(load, options):
+    variables = load(PRIVATE | PLAIN, **options)
+    assert (variables.withheld, variables.sent) == (PRIVATE.keys(), PLAIN)
+    assert list_secrets()[PRIVATE["OPENAI"].encode()].startswith("OPENAI in ")
+
+
+def test_a_file_is_found_where_the_command_line_names_it(load, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["main.py", "--settings=conf/secrets.toml"])
+    assert load(PRIVATE, file="conf/secrets.toml", line='{} = "{}"\n').sent == {}
+
+
+def test_a_copy_stays_and_the_programs_own_value_goes(load):
+    others = {"COPY": f"key {PRIVATE['OPENAI']}", "RUN": "9f86d081884c7d659a2feaa0c55ad015"}
+    assert load(PRIVATE, others=others).sent.keys() == {"RUN"}
+
+
+def test_a_variable_goes_if_the_caller_or_the_code_names_it(load):
+    variables = load(PRIVATE | {"API_TOKEN": "planted-token-value"}, named=["ALERTS"])
+    assert variables.add_words(list_words("class Settings: db_pw: str; api_token: str; pins: int")) == {
+        "DB_PW": "hunter2"
+    }
+    assert variables.sent.keys() == {"ALERTS", "DB_PW"}
+
+
+def test_the_values_of_a_file_that_is_sent_go(load):
+    assert load(PRIVATE, named_files=[".env"]).sent == PRIVATE
+
+
+def test_a_report_can_void_a_result_but_sends_nothing(load):
+    variables = load(PRIVATE | PLAIN)
+    assert variables.find_missed([(Kind.VARIABLE, stamp_variable("DB_PW", None))]) == "DB_PW"
+    assert variables.find_missed([(Kind.VARIABLE, stamp_variable("DB_PW", "a default"))]) == "DB_PW"
+    assert variables.find_missed([(Kind.VARIABLE, "APP_*")]) == "APP_PHRASE"
+    harmless = [
+        (Kind.VARIABLE, stamp_variable("DB_PW", "hunter2")),
+        (Kind.VARIABLE, "OTHER="),
+        (Kind.ALL_VARIABLES, ""),
+    ]
+    assert variables.find_missed(harmless) is None
+    variables.add_words(list_words("env_prefix='app_'"))
+    assert variables.find_missed(harmless) == "APP_PHRASE"
+    assert variables.sent == PLAIN
