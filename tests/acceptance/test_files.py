@@ -146,7 +146,7 @@ def test_a_dry_run_lists_code_and_files(caller):
     write_files(caller.home, {"data/.env": ""})
     jobs = len(list(caller.client.jobs()))
     done = caller.run(SWARM, "python", "--dry-run", *SHARED, "pipeline.py")
-    for text in ("stages.py", "data/größe.txt (3 bytes)", "results (does not exist yet)", "Not shared:\n  data/.env"):
+    for text in ("stages.py", "data/größe.txt (3 bytes)", "results (does not exist yet)", "These files are not sent:\n  data/.env"):
         assert text in done.stdout, done.stderr
     assert len(list(caller.client.jobs())) == jobs
     assert not (caller.home / "results").exists()
