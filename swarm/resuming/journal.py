@@ -22,6 +22,8 @@ _SUFFIX: Final = ".journal"
 _UNFINISHED: Final = ".unfinished"
 #: A killed program may have written a file for this long after its last record.
 _LAST_WRITE_NS: Final = 10**9
+#: The limit on all journals that are not the latest of their command.
+MAX_OLD_BYTES: Final = 100_000_000
 
 _log = logging.getLogger("swarm.pool")
 
@@ -57,7 +59,6 @@ class Journal:
     def mark(self, *, is_finished: bool) -> None:
         if self.path is not None:
             with contextlib.suppress(OSError):
-                os.utime(self.path.parent)
                 if is_finished:
                     self.path.with_suffix(_UNFINISHED).unlink()
                 else:
@@ -89,10 +90,10 @@ class Journal:
         self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
         self.path = path
-        for old in ended:
-            with contextlib.suppress(FileNotFoundError):
-                if old != path and (old in same[1:] or time.time() - old.stat().st_mtime > KEPT_S):
-                    _delete(old)
+        for old in same[1:]:
+            _delete(old)
+        with contextlib.suppress(OSError):  # this run's journal does not depend on it
+            _delete_old(folder.parent, own=path)
 
     @contextlib.contextmanager
     def _survive_errors(self) -> Iterator[None]:
@@ -118,18 +119,50 @@ def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
     script = next((argument for argument in arguments if not argument.startswith("-")), "")
     folder = open_state_directory("runs") / _name([directory, os.path.normpath(os.path.join(directory, script))])
     folder.mkdir(exist_ok=True)
+    os.utime(folder)  # another run may be deleting old folders
     return folder
 
 
 def _list_ended(folder: Path, command: str) -> list[Path]:
-    """Return the journals that no program is writing: those of one command first, and then the latest."""
-    ranks = {}
-    for path in folder.glob(f"*{_SUFFIX}"):
+    """Return the journals that can be resumed: those of one command first, and then the latest."""
+    journals = _list_unlocked(folder.glob(f"*{_SUFFIX}"))
+    paths = [path for path, status in journals if status.st_size and not _has_expired(status)]
+    return sorted(paths, key=lambda path: not path.name.startswith(command))
+
+
+def _list_unlocked(paths: Iterable[Path]) -> list[tuple[Path, os.stat_result]]:
+    """Return the journals that no other program is writing, the latest first."""
+    journals = []
+    for path in paths:
         with contextlib.suppress(OSError), path.open("rb") as file:
-            fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            if (status := path.stat()).st_size:
-                ranks[path] = (path.name.startswith(command), status.st_mtime_ns)
-    return sorted(ranks, key=ranks.__getitem__, reverse=True)
+            os.lockf(file.fileno(), os.F_TEST, 0)  # taking a lock could make a starting run lose its journal
+            journals.append((path, path.stat()))
+    return sorted(journals, key=lambda journal: journal[1].st_mtime_ns, reverse=True)
+
+
+def _has_expired(status: os.stat_result) -> bool:
+    return time.time() - status.st_mtime > KEPT_S
+
+
+def _delete_old(directory: Path, *, own: Path) -> None:
+    """Delete the journals that have expired, and the oldest of those beyond ``MAX_OLD_BYTES``."""
+    others = (path for path in directory.glob(f"*/*{_SUFFIX}") if path != own)  # closing it would release its lock
+    commands = set()
+    old_bytes = 0
+    for path, status in _list_unlocked(others):
+        command = (path.parent, path.name.partition("-")[0])
+        if _has_expired(status):
+            _delete(path)
+        elif command in commands:
+            old_bytes += status.st_size
+            if old_bytes > MAX_OLD_BYTES:
+                _delete(path)
+        elif status.st_size:
+            commands.add(command)
+    for folder in directory.iterdir():
+        with contextlib.suppress(OSError):  # it still has journals
+            if _has_expired(folder.stat()):
+                folder.rmdir()
 
 
 def _choose_previous(ended: Iterable[Path], command: str) -> Path | None:

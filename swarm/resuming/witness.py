@@ -56,7 +56,7 @@ class Witness:
         self._seen: Final[dict[tuple[str, bytes], Identity]] = {}
         self._read: list[Observation] = []
         self._written: set[bytes] = set()
-        self._output: dict[int, list[tuple[str, bytes]]] = {}
+        self._output: dict[int, list[tuple[str, Any]]] = {}
         self._output_bytes = 0
         #: The directories that the current call has made for itself.
         self._temporary: list[str] = []
@@ -101,7 +101,10 @@ class Witness:
         if self._index is not None:
             self._output_bytes += len(text)
             if self._output_bytes <= _MAX_OUTPUT_BYTES:
-                self._output.setdefault(self._index, []).append((name, text.encode(errors="surrogatepass")))
+                pieces = self._output.setdefault(self._index, [])
+                if not pieces or pieces[-1][0] != name:  # print() writes each word and space separately
+                    pieces.append((name, bytearray()))
+                pieces[-1][1].extend(text.encode(errors="surrogatepass"))
         return count
 
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
