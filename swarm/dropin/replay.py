@@ -8,9 +8,10 @@ import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from cachetools import LRUCache
+from cachetools import LRUCache, TTLCache
 
-from swarm.content.calls import NUMBER_KEY
+from swarm.api.results import Result
+from swarm.content.calls import CODE_KIND, NUMBER_KEY
 from swarm.dropin.calls import Call
 from swarm.dropin.groups import Scheduler
 from swarm.dropin.notices import NOTICES
@@ -19,10 +20,12 @@ from swarm.dropin.resuming import Recorder, count_reused, explain
 from swarm.dropin.routes import Outcomes
 from swarm.errors import ApiError
 from swarm.files.tracking import LOCK
+from swarm.formatting.ids import shorten_address
 from swarm.jobs.runner import Run
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.resuming.records import TaskKey
 from swarm.resuming.runs import Attempt
+from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -87,6 +90,31 @@ class _EarlierJobs:
 _earlier: Final = _EarlierJobs()
 
 
+class _TrustCheck:
+    """The check that a result's worker is still trusted. The root checks that only when it grants a task."""
+
+    def __init__(self, client: Client) -> None:
+        self._client: Final = client
+        self._cache: Final[TTLCache[None, KindSupport]] = TTLCache(1, _POLL_S)
+
+    def find_objection(self, result: Result) -> str | None:
+        """Return the reason why a result must not be read, if there is one."""
+        if result.manifest is None:  # it has no value
+            return None
+        support = self._cache.get(None)
+        if support is None:
+            support = self._client.kind_support(CODE_KIND, trusted=True) or KindSupport(workers=0, outdated=0)
+            self._cache[None] = support
+        worker = result.manifest.worker  # the root has verified this
+        if support.trusted_addresses is not None:
+            if worker in support.trusted_addresses:
+                return None
+            return f"their worker {shorten_address(worker)} is no longer trusted"
+        if any(instance.partition("/")[0] == worker for instance in support.instances):  # 0.4.0 lists only these
+            return None
+        return f"their worker {shorten_address(worker)} is offline or no longer trusted"
+
+
 class Replay:
     """The finisher of calls that have valid attempts. Its own thread runs the program's callbacks."""
 
@@ -102,6 +130,8 @@ class Replay:
         self._is_running = False
         self._has_new_calls = False
         self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
+        self._trust: Final = _TrustCheck(run.client) if place.job_options.trusted_only else None
+        self._objections: Final[dict[TaskKey, str]] = {}
         _earlier.load(run.client, recorder.runs.jobs, can_adopt=not self._is_local)
 
     def add(self, calls: Sequence[Call]) -> None:
@@ -168,6 +198,8 @@ class Replay:
                     reason = "their output was not recorded"
                 else:
                     return attempt, outcomes
+            elif attempt.task in self._objections:
+                reason = self._objections[attempt.task]
             elif attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
                 reason = "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
         if reason is not None:
@@ -183,7 +215,11 @@ class Replay:
         if task not in self._outcomes:
             self._outcomes[task] = None
             result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None
-            if result is not None and result.status is Status.COMPLETED:
+            if result is None or result.status is not Status.COMPLETED:
+                return None
+            if self._trust is not None and (objection := self._trust.find_objection(result)):
+                self._objections[task] = objection
+            else:
                 call.context.route.review(result)  # its warnings still apply
                 self._outcomes[task] = Outcomes(call.context.route, result, self._place.stream)
         return self._outcomes[task]

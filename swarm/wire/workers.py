@@ -114,6 +114,8 @@ class KindSupport(Response, frozen=True):
     instances: tuple[str, ...] = ()
     #: The root accepts several small inputs in one request, and arguments that consist of other inputs.
     accepts_parts: bool = False
+    #: The addresses of all trusted workers, online or not, if you ask for trusted ones and may send code.
+    trusted_addresses: tuple[str, ...] | None = None
 
 
 DUPLICATE_IDENTITY: Final = Stall(

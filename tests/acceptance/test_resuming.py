@@ -1,5 +1,6 @@
 """``--resume`` repeats no finished call, and never returns a stale result."""
 
+import ast
 import json
 import random
 import re
@@ -127,6 +128,32 @@ print(list(swarm.ProcessPoolExecutor(resume=True).map(wait, range(8))))
     output, messages = second.communicate()
     assert output == f"{list(range(8))}\n", messages
     assert f"Reused the results of {count('completed', job=job)} of 8 calls." in messages
+
+
+def test_results_are_reused_only_while_their_worker_is_trusted(caller):
+    source = "import multiprocessing, os; print(multiprocessing.Pool().map(os.urandom, [8] * 3))"
+    lab = caller.lab
+
+    def start_trusted(name):
+        link = re.search(r"http[^\s']+", lab.operate("invite", "--trusted", "--url", lab.root.url))[0]
+        return lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", name=name, link=link)
+
+    def run():
+        done = caller.run(SWARM, "python", "--resume", "--trust-results", "-c", source)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    former = start_trusted("former")
+    first = run()
+    former.process.stop()
+    present = start_trusted("present")
+    assert run().stdout == first.stdout  # an offline worker is still trusted
+    lab.operate("trust", "revoke", former.address)
+    repeated = run()
+    assert "is no longer trusted" in " ".join(repeated.stderr.split())
+    assert set(ast.literal_eval(repeated.stdout)).isdisjoint(ast.literal_eval(first.stdout))
+    assert run().stdout == repeated.stdout
+    present.process.stop()
 
 
 def test_a_fork_depends_on_its_caches_and_mapped_files_but_not_on_temporary_ones(caller):

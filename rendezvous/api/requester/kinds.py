@@ -41,6 +41,9 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
     outdated = [worker for worker in workers if BINARY_VALUES not in worker.facts.versions]
     cores = [(worker.facts.resources or ONE_CORE).cores for worker in workers]
     named = workers if kind == CODE_KIND and owner in senders else []
+    trusted = None
+    if requires.trusted and owner in senders:
+        trusted = tuple(sorted(await server.ledger.read(lambda reader: reader.trusted_addresses(), brief=True)))
     return KindSupport(
         workers=len(workers),
         outdated=len(outdated),
@@ -49,4 +52,5 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
         cores=tuple(sorted(cores, reverse=True)),
         instances=tuple(f"{worker.ref.address}/{worker.ref.instance}" for worker in named),
         accepts_parts=True,
+        trusted_addresses=trusted,
     )
