@@ -333,7 +333,7 @@ class Scheduler:
         self._advance()
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> None:
-        """Finish a call with the output and the outcome at an index of the task that counts. Any error fails the call."""
+        """Finish a call with the output and the outcome at an index of the task that counts, or with any error."""
         author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
         try:
             is_success, value = outcomes.read(index, author)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import codecs
 import functools
+import locale
 import math
 import os
 import sys
@@ -50,6 +52,10 @@ RUNNER: Final = Location(runner.__name__, runner.run.__name__)
 #: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
 INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
+_ENCODING_NOTICE: Final = (
+    "Results may differ: open() uses {} in this program, but UTF-8 on workers.\n"
+    "Pass encoding=... to it, or set PYTHONUTF8=1."
+)
 
 
 class OtherMachines(SharedSwarm):
@@ -110,6 +116,8 @@ class OtherMachines(SharedSwarm):
         )
         if "getpid" in state.names:
             NOTICES.add("os.getpid() is the same in every sandbox. Do not use it as a seed or a name.")
+        if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
+            NOTICES.add(_ENCODING_NOTICE.format(encoding))
 
     def wait_for_processes(self, run: Run) -> int:
         """Return the number of calls that can run at once.

@@ -265,6 +265,13 @@ def test_options_reach_the_job_and_an_unset_variable_is_named(caller):
     assert "named" in {job.name for job in caller.client.jobs()}
 
 
+@pytest.mark.parametrize(("utf8_mode", "count"), [("0", 1), ("1", 0)])
+def test_another_default_encoding_is_named_once(caller, utf8_mode, count):
+    source = "import multiprocessing; print([multiprocessing.Pool().apply(abs, [-1]) for _ in range(2)])"
+    messages, _ = caller.compare("-c", source, LC_ALL="C", PYTHONUTF8=utf8_mode)
+    assert messages.count("open() uses ascii in this program") == count
+
+
 def test_the_globals_of_an_ignored_module_stay_here(caller):
     source = "import multiprocessing, private\ndef f(): return len(private.PIN)\nprint(multiprocessing.Pool().apply(f))"
     write_files(caller.home / "ignoring", {"main.py": source, "private.py": "PIN = '1234'", ".gitignore": "private.py"})
