@@ -18,7 +18,7 @@ from swarm.client import Client
 from swarm.errors import TaskError
 from swarm.model import Settle
 from tests.acceptance import paid_functions
-from tests.acceptance.harness import PROJECT, Root, Scene, Worker, until
+from tests.acceptance.harness import PROJECT, Root, Scene, Worker, command, until
 from tests.acceptance.paid_functions import CHEAT_VARIABLE, fail, square, square_after_kill
 from tests.acceptance.test_channels import all_have
 from tests.acceptance.test_paid import REWARD, Paid, paying_on
@@ -79,6 +79,25 @@ def test_pool_warns_once_if_gas_exceeds_the_reward(scene: Scene, paid: Paid, cap
     (warning,) = [message for message in caplog.messages if "gas" in message]
     assert warning.startswith("gas exceeds the rewards: each call pays workers 0.00000005 eth")
     assert 'with settle="channel", about' in warning
+
+
+TWO_POOLS = """
+import concurrent.futures
+for number in (-1, -2):
+    with concurrent.futures.ProcessPoolExecutor() as executor:
+        print(executor.submit(abs, number).exception())
+"""
+
+
+def test_budget_covers_all_pools_of_a_program(scene: Scene, paid: Paid) -> None:
+    root = scene.root(*paid.options)
+    assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
+    scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
+    options = ("--reward", f"{REWARD}wei", "--budget", f"{REWARD * 3 // 2}wei")
+    program = scene.start("program", [*command("swarm"), "python", *options, "-c", TWO_POOLS])
+    assert program.wait(TEST_TIMEOUT_S) == 0, program.tail()
+    first, second = program.out.read_text().splitlines()
+    assert (first, "exceed its --budget" in second) == ("None", True)
 
 
 def test_worker_with_a_minimum_wage_leaves_an_unpaid_job(scene: Scene, paid: Paid, tmp_path: Path, caplog) -> None:
