@@ -19,6 +19,7 @@ import anyio
 from anyio.abc import ByteStream, SocketStream
 
 from swarm.model import Reason
+from swarm.net.byte_counts import add_transfer
 from swarm.net.error_text import reason_of
 from swarm.net.interfaces import lacks_family
 from swarm.process.platform import disable_delayed_ack
@@ -48,12 +49,14 @@ class Connection(ByteStream):
         self._socket = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)
         await self._complete(anyio.wait_readable, self._socket.do_handshake)
         self.uncounted_bytes += _HANDSHAKE_BYTES
+        add_transfer(received_bytes=_HANDSHAKE_BYTES)
 
     async def send(self, item: bytes) -> None:
         """Send all of ``item``."""
         unsent = memoryview(item)
         while unsent:
             unsent = unsent[await self._complete(anyio.wait_writable, self._socket.send, unsent) :]
+        add_transfer(sent_bytes=len(item))
         # A server that uses Nagle's algorithm holds back the body until its headers are acknowledged. On a reused
         # connection, Linux delays that by 40 ms.
         disable_delayed_ack(self._socket)
@@ -65,6 +68,7 @@ class Connection(ByteStream):
         data = await self._complete(anyio.wait_readable, self._socket.recv, max_bytes)
         if not data:
             raise anyio.EndOfStream
+        add_transfer(received_bytes=len(data))
         return data
 
     async def to_stream(self) -> SocketStream:

@@ -15,6 +15,7 @@ import trio
 from swarm.formatting.hours import Hours
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children
+from swarm.net.byte_counts import ByteCounter
 from swarm.protocol.poll import PollResponse
 from swarm.wire.workers import Stall
 from swarm.worker.dispatch import Dispatch
@@ -106,6 +107,8 @@ def apply_owner_limits(
     stack: AsyncExitStack,
     *,
     wall: Callable[[], float],
+    counter: ByteCounter,
+    measure_unsent: Callable[[], int],
     is_paused: Callable[[], bool] | None = None,
     children: Children | None = None,
 ) -> tuple[Duty, Traffic | None]:
@@ -120,6 +123,12 @@ def apply_owner_limits(
     duty.update()
     if cap is None and settings.bandwidth_bytes_per_s is None:
         return duty, None
-    return duty, Traffic(
-        bytes_per_s=settings.bandwidth_bytes_per_s, cap=cap, max_body_bytes=settings.max_body_bytes, at_cap=duty.update
+    traffic = Traffic(
+        bytes_per_s=settings.bandwidth_bytes_per_s,
+        cap=cap,
+        max_body_bytes=settings.max_body_bytes,
+        at_cap=duty.update,
+        measure_unsent=measure_unsent,
     )
+    stack.enter_context(traffic.follow(counter))
+    return duty, traffic

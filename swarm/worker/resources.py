@@ -13,6 +13,7 @@ import trio
 
 from swarm.executors.base import Capture
 from swarm.executors.registry import Executors
+from swarm.net.byte_counts import ByteCounter
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import CancelPush, Grant, GrantPush, PausePush, WakeUpPush
 from swarm.storage.blocks import BlockStore
@@ -78,6 +79,7 @@ class Resources:
         is_paused: returns whether the owner has paused the worker.
         reserve_space: asks the root whether it has room for a result.
         list_deleted_jobs: asks the root for the jobs that were deleted since a cursor.
+        byte_counter: counts the traffic of all of the worker's connections.
     """
 
     identity: Identity
@@ -104,3 +106,4 @@ class Resources:
     is_paused: Callable[[], bool] | None = None
     reserve_space: Callable[[str, int], Awaitable[bool | None]] | None = None
     list_deleted_jobs: Callable[[int], Awaitable[DeletedJobs]] | None = None
+    byte_counter: ByteCounter = attrs.field(factory=ByteCounter)

@@ -30,6 +30,7 @@ from swarm.executors.base import Executor
 from swarm.executors.families import get_family
 from swarm.executors.registry import BUILT_IN, Executors
 from swarm.formatting.terminal import escape_line
+from swarm.net.byte_counts import ByteCounter, count_bytes
 from swarm.net.certificates import trust_certificates
 from swarm.process.logs import configure_fallback
 from swarm.process.platform import boottime
@@ -73,6 +74,7 @@ from swarm.worker.statement import Statements
 from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
+from swarm.worker.traffic import take_within_cap
 from swarm.worker.triage import Triage
 from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
@@ -133,7 +135,9 @@ async def run(
     tls = _tls_context(settings.ca_file)
     # No fsync, as in the journal: tasks lost in a power failure are executed again.
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
+    byte_counter = ByteCounter()
     async with (
+        count_bytes(byte_counter),
         _open_allowed_executors(settings, link, executors, say=say) as kinds,
         open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
         open_api_client(
@@ -183,6 +187,7 @@ async def run(
             list_deleted_jobs=api.list_deleted_jobs,
             get_session=api.get_login_session,
             browser=browser,
+            byte_counter=byte_counter,
             is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
             network=NetworkCheck(
                 partial(
@@ -324,7 +329,7 @@ async def work(
             dispatch.apply(effects)
             while slot_count < min(counters.grants.total(), machine.max_running):  # slots start on demand
                 slot_count += 1
-                nursery.start_soon(slot, grants.clone(), triage.take)
+                nursery.start_soon(slot, grants.clone(), partial(take_within_cap, traffic, triage.take))
 
         def check_lease(fence: int) -> None:
             overdue = machine.check_before_fetch(fence, clock())
@@ -333,7 +338,15 @@ async def work(
 
         children = find_children(means.executors)
         duty, traffic = apply_owner_limits(
-            settings, identity.directory, dispatch, stack, wall=wall, is_paused=means.is_paused, children=children
+            settings,
+            identity.directory,
+            dispatch,
+            stack,
+            wall=wall,
+            counter=means.byte_counter,
+            measure_unsent=journal.measure_unsent,
+            is_paused=means.is_paused,
+            children=children,
         )
         nursery.start_soon(duty.run)
         if settings.min_wage_wei and children is not None:

@@ -212,7 +212,7 @@ class WorkerSettings:
         parse=_bandwidth,
     )
     monthly_traffic_bytes: int | None = setting(
-        "stop taking tasks after downloading this much in a calendar month, such as 50GB",
+        "stop taking tasks after receiving and sending this much in a calendar month, such as 50GB",
         option="monthly-traffic",
         default=None,
         parse=bytes_size,

@@ -66,6 +66,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         version: None for a worker before 0.4.0.
         memory_bytes: the memory of all child processes, or None if it runs no functions.
         month_bytes: the month's traffic, if it is capped.
+        bytes_received: the bytes that all of its connections have received, or None for a worker before 0.5.0.
+        bytes_sent: the bytes that they have sent.
     """
 
     state: State = "connecting"
@@ -97,6 +99,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     disk_bytes: int = 0
     month_bytes: int | None = None
     left_jobs: int = 0
+    bytes_received: int | None = None
+    bytes_sent: int = 0
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""

@@ -107,6 +107,8 @@ class StatusSource:
             tasks_failed=counters.tasks_failed,
             bytes_downloaded=counters.bytes_downloaded,
             bytes_shared=counters.bytes_shared,
+            bytes_received=self._resources.byte_counter.received_bytes,
+            bytes_sent=self._resources.byte_counter.sent_bytes,
             peers=None if peers is None else len(peers),
             peers_found_by=Counter(methods[0] for methods in (peers or {}).values()),
             peers_out_of_reach=peers_out_of_reach,

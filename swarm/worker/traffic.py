@@ -1,4 +1,6 @@
-"""The owner's limits on downloads of pages, inputs and packages: a bandwidth limit and a monthly cap.
+"""The owner's limits on traffic: a bandwidth limit for downloads, and a monthly cap for both directions.
+
+The cap is fed by ``swarm.net.byte_counts``. Downloads stop at the cap, and an upload starts only if it fits.
 
 Slow reading alone would not limit what sites send, because the kernel buffers every connection. Requests are therefore
 delayed too: each prepays the size of a typical response, and reserves part of the remaining cap.
@@ -6,9 +8,10 @@ delayed too: each prepays the size of a typical response, and reserves part of t
 
 from __future__ import annotations
 
+import contextlib
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -19,10 +22,13 @@ import trio
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.sizes import format_bytes
+from swarm.model import Reason
+from swarm.net.byte_counts import ByteCounter
 from swarm.protocol.identity import write_private
 from swarm.web.capture import TaskDeclined
 from swarm.web.gate import Gate
 from swarm.wire import Count, Response, decode
+from swarm.worker.results import Deferred, Executed, Failure, Result
 
 __all__: list[str] = []
 
@@ -44,6 +50,10 @@ SAVE_STEP: Final = 0.005
 MAX_BUFFERED_BYTES: Final = 6 * 1024**2
 #: The fraction of the cap that may be in such buffers, which bounds what a crash leaves uncounted.
 MAX_BUFFERED_SHARE: Final = 0.05
+#: Uploads may exceed the cap by this fraction, so that the tasks that are running when it is reached are not wasted.
+UPLOAD_GRACE: Final = 0.1
+#: After giving up a result, the worker waits up to this long for its other uploads before it takes another task.
+UPLOAD_WAIT_S: Final = 30.0
 
 
 class _Usage(Response, frozen=True):
@@ -52,7 +62,7 @@ class _Usage(Response, frozen=True):
 
 
 class MonthlyCap:
-    """The bytes downloaded in the current calendar month, in local time. Call ``save`` before exiting.
+    """The bytes received and sent in the current calendar month, in local time. Call ``save`` before exiting.
 
     Raises:
         ConfigurationError: the file is unreadable.
@@ -79,7 +89,7 @@ class MonthlyCap:
         return self.limit_bytes - self._used_bytes
 
     def add(self, size_bytes: int) -> None:
-        """Count received bytes."""
+        """Count bytes of either direction."""
         self._used_bytes = self.limit_bytes - self.remaining_bytes + size_bytes
         if self._used_bytes > self._saved_bytes:
             self.save(ahead_bytes=int(SAVE_STEP * self.limit_bytes))
@@ -100,12 +110,21 @@ class Traffic:
         bytes_per_s: the bandwidth limit, if any.
         cap: the monthly cap, if any.
         max_body_bytes: the size limit per page.
-        at_cap: called whenever a request finds that the cap has been reached.
+        at_cap: called whenever a transfer or a request finds that the cap has been reached.
+        measure_unsent: returns the size of the results that are waiting to be uploaded.
     """
 
     def __init__(
-        self, *, bytes_per_s: float | None, cap: MonthlyCap | None, max_body_bytes: int, at_cap: Callable[[], None]
+        self,
+        *,
+        bytes_per_s: float | None,
+        cap: MonthlyCap | None,
+        max_body_bytes: int,
+        at_cap: Callable[[], None],
+        measure_unsent: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._measure_unsent = measure_unsent
+        self._uploading_bytes = 0
         self._bytes_per_s = bytes_per_s or math.inf
         self._cap = cap
         self._reserved_bytes = min(max_body_bytes, MAX_BUFFERED_BYTES)
@@ -115,6 +134,16 @@ class Traffic:
         self._free_at = -math.inf
         self._in_flight = 0
         self._turn = trio.Lock()
+
+    @contextlib.contextmanager
+    def follow(self, counter: ByteCounter) -> Iterator[None]:
+        """Charge a counter's bytes to the cap, including those that it already has."""
+        counter.on_bytes = self._count
+        self._count(counter.received_bytes + counter.sent_bytes)
+        try:
+            yield
+        finally:
+            counter.on_bytes = lambda _: None
 
     async def begin(self) -> float:
         """Wait until a request may be sent, and return the bytes that it has prepaid. Call ``end`` afterwards."""
@@ -126,9 +155,8 @@ class Traffic:
         return prepaid_bytes
 
     async def receive(self, size_bytes: int, *, prepaid_bytes: float) -> None:
-        """Count received bytes, and wait until more may be read."""
+        """Charge downloaded bytes to the bandwidth limit, and wait until more may be read."""
         if self._cap is not None:
-            self._cap.add(size_bytes)
             self._check_cap(self._cap)
         if size_bytes > prepaid_bytes and self._bytes_per_s < math.inf:
             self._charge(size_bytes - prepaid_bytes)
@@ -142,11 +170,34 @@ class Traffic:
                 "that are left of this worker's monthly traffic cap"
             )
 
+    @contextlib.contextmanager
+    def reserve_upload(self, size_bytes: int) -> Iterator[None]:
+        """Hold a part of the cap for an upload, or raise ``TaskDeclined`` if it does not fit."""
+        if self._cap is not None and size_bytes:
+            room_bytes = self._cap.remaining_bytes + UPLOAD_GRACE * self._cap.limit_bytes
+            if size_bytes + self._uploading_bytes + self._measure_unsent() > room_bytes:
+                self._check_cap(self._cap)
+                raise TaskDeclined(
+                    f"a result of {format_bytes(size_bytes)} exceeds what is left of this worker's monthly traffic cap",
+                    is_temporary=size_bytes <= room_bytes,  # the uploads ahead of it may compress well
+                )
+        self._uploading_bytes += size_bytes
+        try:
+            yield
+        finally:
+            self._uploading_bytes -= size_bytes
+
     def end(self, *, received_bytes: int, unused_bytes: float) -> None:
         """Refund the part of its prepayment that a request did not use."""
         self._in_flight -= 1
         self._free_at -= unused_bytes / self._bytes_per_s
         self._typical_bytes += SIZE_WEIGHT * (min(received_bytes, MAX_BUFFERED_BYTES) - self._typical_bytes)
+
+    def _count(self, size_bytes: int) -> None:
+        if self._cap is not None:
+            self._cap.add(size_bytes)
+            if self._cap.remaining_bytes <= 0:
+                self._at_cap()
 
     def _has_room(self) -> bool:
         if self._cap is not None:
@@ -164,6 +215,23 @@ class Traffic:
 
     def _charge(self, size_bytes: float) -> None:
         self._free_at = max(self._free_at, trio.current_time() - BURST_S) + size_bytes / self._bytes_per_s
+
+
+async def take_within_cap(traffic: Traffic | None, take: Callable[[Result], Awaitable[None]], result: Result) -> None:
+    """Pass a result on to ``take``. If its content does not fit in the cap, its task goes to another worker instead."""
+    with contextlib.ExitStack() as reservation:
+        if traffic is not None and isinstance(result, Executed):
+            size_bytes = sum(ref.size_bytes for ref in result.manifest.new_content_refs())
+            try:
+                reservation.enter_context(traffic.reserve_upload(size_bytes))
+            except TaskDeclined as exc:
+                if exc.is_temporary:
+                    result = Deferred(grant=result.grant, detail=exc.detail, retry_after_s=UPLOAD_WAIT_S)
+                else:
+                    result = Failure(
+                        grant=result.grant, reason=Reason.WORKER_DECLINED, detail=exc.detail, ran_s=result.ran_s
+                    )
+        await take(result)
 
 
 @attrs.define(eq=False)

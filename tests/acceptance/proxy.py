@@ -50,6 +50,8 @@ class Proxy:
         self._target = target
         self._on_upstream = on_upstream
         self._on_message = on_message
+        #: The size of each chunk that has arrived from either side.
+        self.sizes: list[int] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._sockets: set[socket.socket] = {self._listener}
@@ -86,6 +88,7 @@ class Proxy:
     def _pump(self, source: socket.socket, sink: socket.socket, handle: Callable[[bytes], Verdict]) -> None:
         with contextlib.suppress(OSError):
             while chunk := source.recv(_CHUNK_BYTES):
+                self.sizes.append(len(chunk))
                 verdict = handle(chunk)
                 if verdict is Verdict.HOLD:
                     self._closing.wait()

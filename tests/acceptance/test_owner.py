@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import sys
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
@@ -22,6 +23,7 @@ from scripts.checks.lab_suite.owners import (
 from swarm.protocol.identity import load_identity, lock_directory
 from swarm.worker.status import STATUS_FILE
 from tests.acceptance.harness import Scene, command, run, until
+from tests.acceptance.proxy import Proxy
 from tests.package_index import IndexServer
 
 pytestmark = pytest.mark.xdist_group("owner")  # so that the root is started only once
@@ -114,6 +116,45 @@ def test_packages_count_as_traffic(lab):
         until(lambda: "monthly traffic cap of 3 MB" in str(worker.process.events("worker_stalled")), "the cap")
         assert server.sent_bytes < 4 * MB
         until(lambda: json.loads(control(worker, "status", "--json"))["bytes_downloaded"] > 2 * MB, "the status")
+
+
+TRANSFERS = """
+import concurrent.futures, os, sys
+def transfer(data, size_bytes, raises):
+    with open(f"out/{os.urandom(8).hex()}", "wb") as file:
+        file.write(os.urandom(size_bytes))
+    return 1 / (not raises)
+count, argument_bytes, file_bytes, raises = map(int, sys.argv[1:])
+with concurrent.futures.ProcessPoolExecutor() as executor:
+    calls = (executor.submit(transfer, os.urandom(argument_bytes), file_bytes, raises) for _ in range(count))
+    print({str(call.exception()) for call in calls}, flush=True)
+"""
+
+
+@pytest.mark.parametrize(
+    ("arguments", "min_share"),
+    [((1000, 20_000, 0, 0), 0.8), ((100, 0, 150_000, 0), 0.8), ((3, 0, 5 * MB, 0), 0), ((3, 0, 3 * MB, 1), 0)],
+    ids=["arguments", "files", "large-files", "failures"],
+)
+def test_the_traffic_cap_holds_in_both_directions(lab, request, arguments, min_share):
+    cap_bytes = 2 * MB
+    (lab.project / "transfers.py").write_text(TRANSFERS)
+    (lab.project / "out").mkdir(exist_ok=True)
+    root = urlsplit(lab.root.url)
+    with Proxy((root.hostname, root.port)) as proxy:
+        options = ("--accept-code", "--p2p", "off", "--monthly-traffic", str(cap_bytes))
+        name = request.node.callspec.id
+        worker = lab.scene.worker(lab.root, *options, name=name, link=proxy.link(lab.root.join_link))
+        lab.start_program("drop-in", "alice", "--files=out", "transfers.py", *arguments)
+        until(lambda: any(map(worker.process.events, ("worker_stalled", "task_failed"))), "the cap")
+
+        def matches_proxy():
+            status = json.loads(control(worker, "status", "--json"))
+            counted = [status["bytes_received"] + status["bytes_sent"], status["month_bytes"]]
+            return not status["tasks_running"] and counted == pytest.approx([sum(proxy.sizes)] * 2, rel=0.05)
+
+        until(matches_proxy, "the status")
+        assert min_share < sum(proxy.sizes) / cap_bytes < 1.2
 
 
 def test_a_worker_of_an_older_version_is_reported(lab, tmp_path):

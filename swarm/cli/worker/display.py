@@ -93,10 +93,10 @@ def _format_figures(status: WorkerStatus) -> list[str]:
         parts.append(f"{status.pages_per_s:.1f}/s")
     if status.peers is not None:
         parts.append(number_of(status.peers, "peer"))
-    traffic = format_bytes(status.bytes_downloaded)
-    if status.bytes_shared:
-        traffic += f" in, {format_bytes(status.bytes_shared)} out"
-    parts.append(traffic)
+    if status.bytes_received is None:
+        parts.append(format_bytes(status.bytes_downloaded))
+    else:
+        parts.append(f"{format_bytes(status.bytes_received)} in, {format_bytes(status.bytes_sent)} out")
     if status.paid_wei is not None:
         pending = format_eth(status.pending_wei or 0).removesuffix(" eth")
         parts.append(f"{format_eth(status.paid_wei)} paid, {pending} pending")

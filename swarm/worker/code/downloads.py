@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import h11
 import trio
 
+from swarm.net.byte_counts import count_bytes
 from swarm.net.proxy import find_proxy, proxy_of
 
 __all__: list[str] = []
@@ -45,7 +46,8 @@ class DownloadProxy:
 
     async def start(self, nursery: trio.Nursery) -> dict[str, str]:
         """Serve until the nursery is cancelled, and return the command's environment variables."""
-        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        async with count_bytes(None):  # only the connections to servers leave this machine
+            listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         url = f"{self._origin}:{listeners[0].socket.getsockname()[1]}"
         nursery.start_soon(trio.serve_listeners, self._serve, listeners)
         variables = {"HTTP_PROXY": url, "HTTPS_PROXY": url, "ALL_PROXY": url, "NO_PROXY": ""}

@@ -82,6 +82,7 @@ class CodeExecutor(FunctionExecutor):
         self._environments: Environments | None = None
         self._api: OutputApi | None = None
         self._address: str | None = None
+        self._traffic: Traffic | None = None
         self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
@@ -99,6 +100,7 @@ class CodeExecutor(FunctionExecutor):
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
         self._address = address
+        self._traffic = traffic
         cache.holders = self._children
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
@@ -109,7 +111,7 @@ class CodeExecutor(FunctionExecutor):
         assert self._api is not None  # noqa: S101 -- the worker has started
         if not call.relays_output:
             return await self._run_in_child(call, task, tools, partial(_attach_tail, self._api, task))
-        relay = Relay(self._api, task.id)
+        relay = Relay(self._api, task.id, self._traffic)
         try:
             outcome = await self._run_in_child(call, task, tools, partial(_attach_relay, relay))
         except TaskFailed as exc:

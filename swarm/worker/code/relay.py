@@ -24,8 +24,10 @@ from swarm.formatting.sizes import format_bytes
 from swarm.functions.interpreter import Streams
 from swarm.functions.output import PIPE_BYTES
 from swarm.model import TaskId
+from swarm.web.capture import TaskDeclined
 from swarm.wire import MAX_REPORT_BYTES
 from swarm.worker.inputs.root import PATIENCE_S, RETRY_S
+from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
 
@@ -47,7 +49,8 @@ class OutputApi(Protocol):
 class Relay:
     """The sender of one attempt's output."""
 
-    def __init__(self, api: OutputApi, task: TaskId) -> None:
+    def __init__(self, api: OutputApi, task: TaskId, traffic: Traffic | None = None) -> None:
+        self._traffic: Final = traffic
         self.transcript = Transcript()
         self._api: Final = api
         self._task: Final = task
@@ -63,8 +66,9 @@ class Relay:
                 continue
             output = NewOutput(pieces if is_accepted else ())
             try:
-                is_accepted = await self._api.send_live_output(self._task, output)
-            except (ApiError, ApiUnreachable):  # the result has all of the output
+                with self._reserve(sum(len(piece.data) for piece in output.pieces)):
+                    is_accepted = await self._api.send_live_output(self._task, output)
+            except (ApiError, ApiUnreachable, TaskDeclined):  # the result has all of the output
                 is_accepted = False
             if is_accepted:
                 for piece in output.pieces:
@@ -128,11 +132,15 @@ class Relay:
     async def _upload(self, data: bytes) -> Relayed:
         blocks = [data[start : start + LEAF_BYTES] for start in range(0, len(data), LEAF_BYTES)]
         try:
-            for block in blocks:
-                await self._upload_block(block)
-        except (ApiError, ApiUnreachable) as exc:
+            with self._reserve(len(data)):
+                for block in blocks:
+                    await self._upload_block(block)
+        except (ApiError, ApiUnreachable, TaskDeclined) as exc:
             return Relayed(problem=clean(f"its worker could not upload it: {exc}"))
         return Relayed(blocks=tuple(map(raw_cid, blocks)))
+
+    def _reserve(self, size_bytes: int) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext() if self._traffic is None else self._traffic.reserve_upload(size_bytes)
 
     async def _upload_block(self, block: bytes) -> None:
         deadline = trio.current_time() + PATIENCE_S

@@ -23,6 +23,7 @@ from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, SwarmError
 from swarm.model import Cid, RefusalCode, TaskId
 from swarm.net.backoff import backoff
+from swarm.net.byte_counts import add_transfer
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.storage import ContentLostError, Storage, compress_file
@@ -172,11 +173,13 @@ class BlockSender:
         if via_session and await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
             return lost
         # Safe to abandon: the upload has its own timeout and is idempotent.
-        return await trio.to_thread.run_sync(
+        lost = await trio.to_thread.run_sync(
             self._put_blocks,
             records,
             abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
         )
+        add_transfer(sent_bytes=size_bytes)
+        return lost
 
     async def _send_compressed(
         self, records: Sequence[JournalRecord], lost: dict[Key, str], delivered: set[Cid], *, via_session: bool

@@ -119,6 +119,10 @@ class Journal:
 
     # Reading
 
+    def measure_unsent(self) -> int:
+        """Return the size of the results whose content has yet to be uploaded."""
+        return sum(record.size_bytes for record in self.records(State.STORED))
+
     def records(self, state: State) -> list[JournalRecord]:
         """Return the records in a state, oldest first."""
         return sorted(

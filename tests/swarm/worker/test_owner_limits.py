@@ -13,6 +13,7 @@ from trio.testing import MockClock
 
 from swarm.errors import ConfigurationError
 from swarm.formatting.hours import parse_window
+from swarm.net.byte_counts import ByteCounter, count_bytes
 from swarm.process.settings import load
 from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.web.capture import TaskDeclined
@@ -108,16 +109,21 @@ async def test_monthly_cap_stops_downloads_survives_a_crash_and_renews(tmp_path:
     open_cap = lambda: MonthlyCap(250_000, tmp_path / "traffic.json", wall=lambda: now[0])  # noqa: E731
     stops: list[None] = []
     traffic = Traffic(bytes_per_s=None, cap=open_cap(), max_body_bytes=1, at_cap=lambda: stops.append(None))
-    with open_site({"/": reply(bytes(100_000))}) as site:
-        async with open_test_fetcher() as fetcher:
+    counter = ByteCounter()
+    with open_site({"/": reply(bytes(100_000))}) as site, traffic.follow(counter):
+        async with count_bytes(counter), open_test_fetcher() as fetcher:
             for _ in range(2):
                 await fetcher.get(site.url, gate=Meter(traffic))
-            assert 50_000 * (1 - 6 * SAVE_STEP) < open_cap().remaining_bytes < 50_000
+            assert counter.sent_bytes > 0
+            left_bytes = 250_000 - counter.received_bytes - counter.sent_bytes
+            assert 49_000 < left_bytes < 50_000
+            assert 0 <= left_bytes - open_cap().remaining_bytes <= 250_000 * SAVE_STEP
             for _ in range(2):
                 with pytest.raises(TaskDeclined, match="monthly traffic cap"):
                     await fetcher.get(site.url, gate=Meter(traffic))
 
-    assert (len(site.paths), len(stops)) == (3, 2)
+    assert len(site.paths) == 3
+    assert stops
     assert open_cap().remaining_bytes <= 0
     now[0] -= 31 * 86_400
     assert open_cap().remaining_bytes <= 0

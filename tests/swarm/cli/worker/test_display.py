@@ -47,6 +47,7 @@ def test_status_line_counts_running_calls():
     status = WorkerStatus(state="working", has_urls=False, jobs=(job,), bytes_downloaded=2000)
     assert format_status_line(status) == "1 call running · 0 tasks done · 2 kB"
     assert format_status_line(replace(status, state="paused")) == "1 call running · 0 tasks done · paused · 2 kB"
+    assert format_status_line(replace(status, bytes_received=3000, bytes_sent=5000)).endswith(" · 3 kB in, 5 kB out")
 
 
 def test_each_change_is_told_once(monkeypatch):
