@@ -14,6 +14,7 @@ from tests.terminal import COLUMNS, Terminal, read_screen
 
 pytestmark = pytest.mark.acceptance
 
+TRAFFIC = r"[\d.]+ (bytes|kB) in, [\d.]+ (bytes|kB) out"
 ADDRESS = r"\(0x\w{4}…\w{4}\)"
 
 
@@ -63,12 +64,12 @@ def test_the_worker_and_its_status_command_show_the_same(tmp_path):
         root = scene.root("--name", "library", "--allow-private", "on", "--host-rate", "0")
         options = [*data, "--name", "attic", "--allow-private", "on", "--concurrency", "8", "--bandwidth", "2MB/s"]
         with Terminal([*command("swarm-worker"), root.join_link, *options]) as worker:
-            wait_for(worker, "0 pages · idle · 1 peer · 0 bytes")
+            wait_for(worker, f"0 pages · idle · 1 peer · {TRAFFIC}")
             wait_for(worker, "Found 1 peer: 1 from the join link. Tasks arrive by gossip.")
             scrape = {"kind": "scrape", "spec": {"extract": {"title": "h1::text"}}}
             pages = [{**scrape, "urls": [f"{site}/{path}"]} for path in ("?a", "?b", "missing")]
             root.api.wait_done(root.api.submit([*pages, noop()])["job"])
-            figures = r"3 pages · 1 failed · ([\d.]+/s|idle) · 1 peer · [\d.]+ (bytes|kB)"
+            figures = rf"3 pages · 1 failed · ([\d.]+/s|idle) · 1 peer · {TRAFFIC}"
             wait_for(worker, figures)
             until(lambda: " 1 failed " in run("swarm-worker", "status", *data).stdout, "the status to be saved")
             status = read_screen([*command("swarm-worker"), "status", *data])
@@ -87,7 +88,7 @@ def test_the_worker_and_its_status_command_show_the_same(tmp_path):
             worker.process.send_signal(signal.SIGINT)
             assert worker.wait() == 0
 
-    assert re.fullmatch(r"Stopped\. 3 pages · 1 failed · [\d.]+ (bytes|kB)", worker.lines[-1])
+    assert re.fullmatch(rf"Stopped\. 3 pages · 1 failed · {TRAFFIC}", worker.lines[-1])
     assert sum("pages ·" in line for line in worker.lines) == 1
     assert max(map(len, [*worker.lines, *status])) <= COLUMNS
     assert "=" not in worker.output
@@ -104,7 +105,7 @@ def test_the_worker_shows_its_earnings_in_both_settlement_modes(scene, hardhat, 
     with paying_on(hardhat, tmp_path) as paid:
         root = scene.root(*paid.options)
         with Terminal([*command("swarm-worker"), root.join_link, *data, "--p2p", "off"]) as worker:
-            wait_for(worker, "0 pages · idle · 0 bytes · 0 eth paid, 0 pending")
+            wait_for(worker, f"0 pages · idle · {TRAFFIC} · 0 eth paid, 0 pending")
             root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(2)])
             root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(3)], settle="channel")
             earnings = "0.002 eth paid, 0.003 pending"
