@@ -7,14 +7,11 @@ from typing import Any, Final
 
 import orjson
 
+from swarm.content.dropin_format import OBJECTS, PICKLE
 from swarm.content.serialization.json_forms import convert_node
 
 __all__: list[str] = []
 
-PICKLE: Final = "$pickle"
-OBJECTS: Final = "$objects"
-#: The report of a call that has raised an exception, in the list of its group's results.
-ERROR: Final = "$error"
 #: JSON repeats a shared value each time that it occurs, and has no cycles.
 _MAX_GROWTH: Final = 20
 _MAX_DEPTH: Final = 40

@@ -14,6 +14,7 @@ import attrs
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
+from swarm.content.dropin_format import add_format
 from swarm.dropin.parts import CallPickler, Part
 from swarm.dropin.routes import PickledRoute
 from swarm.functions.definitions import Definition
@@ -200,7 +201,7 @@ def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None, 
         (call.chunk, [positions.setdefault(part, len(positions)) for part in call.parts], call.data) for call in calls
     ]
     route = context.route.refresh()
-    data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
+    data = add_format(pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))]))
     sources = [part.source for part in positions]
     args = (sources, data, context.state, context.layers, context.own_modules, route.may_pickle, limit_s)
     options: dict[str, object] = {}

@@ -24,6 +24,7 @@ import msgspec
 from swarm.content.call_reports import Raised, Report
 from swarm.content.call_values import Rejection
 from swarm.content.calls import MAIN_NAMES
+from swarm.content.dropin_format import ERROR_COPY
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.dropin.result_classes import check_class, write_state
 from swarm.errors import MalformedInput
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-_COPY: Final = "_swarm_copy"
 #: A report also has the message, the state and the traceback, and encodes the copy in base64 twice.
 _MAX_COPY_BYTES: Final = MAX_REPORT_BYTES // 8
 _NO_FILES: Final[dict[Any, Any]] = {}
@@ -47,11 +47,11 @@ _FRAME: Final = re.compile(r'File "(?P<path>.*)", line (?P<line>[0-9]{1,9}), in 
 
 def attach_copy(error: BaseException, pack: Callable[[object], object]) -> None:
     """Let an exception on the worker keep the arguments and attributes that only ``pack_result`` can send."""
-    vars(error).pop(_COPY, None)  # the same instance may be raised again
+    vars(error).pop(ERROR_COPY, None)  # the same instance may be raised again
     with contextlib.suppress(Exception):  # pickling may raise anything; restore_exception names what is missing
         record = Codec().encode_result(pack(error), Encoding.JSON_IF_SMALL).data
         if len(record) <= _MAX_COPY_BYTES:
-            vars(error)[_COPY] = record
+            vars(error)[ERROR_COPY] = record
 
 
 def describe_error(error: BaseException, *, is_sent: bool) -> str:
@@ -82,7 +82,7 @@ def _restore(raised: Raised, unpack: Callable[[object], object] | None = None) -
         state = {}
     own_notes = state.pop("__notes__", None)
     notes = [note for note in own_notes if type(note) is str] if type(own_notes) is list else []
-    error = _read_copy(state.pop(_COPY, None), unpack)
+    error = _read_copy(state.pop(ERROR_COPY, None), unpack)
     if error is None:
         error, differences = _rebuild(raised, args, state)
         notes += map(escape_line, differences)
@@ -102,7 +102,7 @@ def _read_copy(record: object, unpack: Callable[[object], object] | None) -> Bas
 
 def _rebuild(raised: Raised, args: list[Any] | None, state: dict[str, Any]) -> tuple[BaseException, list[str]]:
     """Return an exception, and notes on how it differs from the original."""
-    missing = set(raised.attributes) - {*state, _COPY, "__notes__"}
+    missing = set(raised.attributes) - {*state, ERROR_COPY, "__notes__"}
     if args is None or raised.lacks_arguments:
         missing.add("args")
     if raised.members:

@@ -8,6 +8,8 @@ import warnings
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, NamedTuple
 
+from swarm.content.dropin_format import pin
+
 __all__: list[str] = []
 
 
@@ -74,5 +76,6 @@ def list_used(libraries: Collection[str], modules: Collection[str]) -> list[str]
     return [name for name in libraries if not packages.isdisjoint((name, *_LIBRARIES[name].users))]
 
 
+@pin
 def apply_options(name: str, options: object) -> None:
     _LIBRARIES[name].write(importlib.import_module(name), options)

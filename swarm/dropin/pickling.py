@@ -26,6 +26,9 @@ from pathlib import Path
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+import swarm
+from swarm.content.dropin_format import CLOUDPICKLE, FUNCTIONS, VOLATILE, pin
+
 __all__: list[str] = []
 
 MAIN: Final = "__main__"
@@ -35,9 +38,7 @@ _CACHED_FUNCTION: Final = type(functools.cache(len))
 _CONSTANTS_INDEX: Final = 7
 _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
-#: It precedes 32 characters that may differ between runs without changing a result: a line number, or a class's ID.
-_VOLATILE: Final = "swarm-volatile:"
-_VOLATILE_BYTES: Final = _VOLATILE.encode()
+_VOLATILE_BYTES: Final = VOLATILE.encode()
 _MAX_DIGESTED_BYTES: Final = 10**9
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
@@ -48,13 +49,13 @@ _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
 
 def _load_cloudpickle() -> Any:
     """Import our own copy under a private name, because the program may have another version."""
-    found = PathFinder.find_spec("cloudpickle", [str(Path(__file__).parents[2]), *sys.path])
-    spec = found and importlib.util.spec_from_file_location(f"{__package__}._cloudpickle", found.origin)
+    found = PathFinder.find_spec("cloudpickle", [str(Path(swarm.__file__).parents[1]), *sys.path])
+    spec = found and importlib.util.spec_from_file_location(CLOUDPICKLE, found.origin)
     if spec is None or spec.loader is None:
         raise ModuleNotFoundError("No module named 'cloudpickle'", name="cloudpickle")
     module = sys.modules[spec.name] = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
-    module.cloudpickle.uuid = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=_VOLATILE + os.urandom(16).hex()))
+    module.cloudpickle.uuid = SimpleNamespace(uuid4=lambda: SimpleNamespace(hex=VOLATILE + os.urandom(16).hex()))
     return module
 
 
@@ -72,8 +73,9 @@ def _sort_set(constant: object) -> object:
     return _Reduced(frozenset, sorted(constant, key=repr)) if type(constant) is frozenset else constant
 
 
+@pin
 def _read_line(text: str) -> int:
-    return int(text.removeprefix(_VOLATILE))
+    return int(text.removeprefix(VOLATILE))
 
 
 def remove_volatile(data: bytes) -> bytes:
@@ -130,11 +132,13 @@ class Pickler(_Base):  # type: ignore[misc]
 
     def _reduce_with_cloudpickle(self, value: Any) -> Any:
         """Reduce a value, and keep the names that cloudpickle drops."""
+        if type(value) is FunctionType and value.__name__ in FUNCTIONS.get(value.__module__, ()):
+            return NotImplemented  # cloudpickle would copy a function that has moved, until its alias is imported
         if type(value) is CodeType:
             build, args = self.dispatch_table[CodeType](value)
             args = list(args)
             args[_FILENAME_INDEX] = value.co_filename.replace("/./", "/")  # as after "python ./script.py"
-            args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{_VOLATILE}{value.co_firstlineno:032}")
+            args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{VOLATILE}{value.co_firstlineno:032}")
             args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)
         reduced = super().reducer_override(value)
@@ -270,7 +274,7 @@ def _name_singleton(value: Any) -> str | None:
         return "random:_inst"
     if value is getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None):
         return "numpy.random.mtrand:_rand"
-    if type(value) is type and value.__module__.startswith(f"{__package__}."):  # a pool in a call is a standard one
+    if type(value) is type and value.__module__.startswith("swarm.dropin."):  # a pool in a call is a standard one
         base = value.__bases__[-1]
         return f"{base.__module__}:{base.__qualname__}"
     return None
@@ -301,6 +305,7 @@ def _reduce_function(function: FunctionType, holders: dict[int, list[CellType]])
     return _make_function, (function.__code__, closure), (attributes, cells), None, None, _fill_function
 
 
+@pin
 def _make_function(code: CodeType, closure: list[list[CellType]]) -> FunctionType:
     for holder in closure:
         if not holder:
@@ -308,6 +313,7 @@ def _make_function(code: CodeType, closure: list[list[CellType]]) -> FunctionTyp
     return FunctionType(code, vars(sys.modules[MAIN]), closure=tuple(holder[0] for holder in closure))
 
 
+@pin
 def _fill_function(function: Any, state: tuple[Mapping[str, object], Mapping[int, object]]) -> None:
     attributes, cells = state
     for name, value in attributes.items():
@@ -316,5 +322,6 @@ def _fill_function(function: Any, state: tuple[Mapping[str, object], Mapping[int
         function.__closure__[index].cell_contents = value
 
 
+@pin
 def _make_cached(function: FunctionType, parameters: Mapping[str, Any]) -> object:
     return functools.lru_cache(**parameters)(function)

@@ -15,10 +15,10 @@ import attrs
 
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, Location, SentCode
+from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL
 from swarm.content.manifest import ContentRef
-from swarm.dropin import runner
 from swarm.dropin.logs import describe_logging
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.options import Options
@@ -46,7 +46,6 @@ from swarm.wire.workers import KindSupport
 
 __all__: list[str] = []
 
-RUNNER: Final = Location(runner.__name__, runner.run.__name__)
 #: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
 INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON

@@ -13,7 +13,7 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
-from swarm.content.packed_results import ERROR
+from swarm.content.dropin_format import ERROR
 from swarm.dropin.errors import restore_exception
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.output import OutputRelay

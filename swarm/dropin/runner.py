@@ -21,7 +21,7 @@ from pathlib import Path
 from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any, BinaryIO, Final
 
-from swarm.content.packed_results import ERROR
+from swarm.content.dropin_format import ERROR, check_format, pin
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.dropin.errors import attach_copy, describe_error
@@ -170,6 +170,7 @@ class _Group:
             self._written_bytes = self._count_written()
 
 
+@pin
 def run(  # noqa: PLR0917 -- every task would repeat the keywords
     parts: Sequence[Source],
     calls: bytes,
@@ -180,6 +181,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     limit_s: float | None,
     updates: Sequence[Source] = (),
     witnessed: tuple[bytes, int, str, int] | None = None,
+    **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
 
@@ -187,7 +189,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
 
     Args:
         parts: The function, and then the large arguments.
-        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments.
+        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments. The number of the
+            task's format follows it.
         state: The number of the ``State`` to which the layers belong.
         layers: The program's globals. A fork of the program needs none.
         own_modules: The modules whose classes a result may have, or None to discard the results.
@@ -195,7 +198,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
         updates: The changes to the shared files since their snapshot.
         witnessed: On the local swarm, the arguments of ``get_witness``, and the task's job and number.
+        later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
+    _check_task(calls, later_options)
     _process.has_run = True
     if view := get_view():
         view.update(updates)
@@ -226,6 +231,12 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     return group.results
 
 
+def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
+    check_format(calls)
+    if later_options:
+        raise TypeError(f"run() got an unexpected keyword argument {min(later_options)!r}")
+
+
 @contextlib.contextmanager
 def _watch(
     witnessed: tuple[bytes, int, str, int] | None, *, is_initializer: bool
@@ -248,6 +259,7 @@ def is_child() -> bool:
     return bool(_process.has_run) or multiprocessing.parent_process() is not None
 
 
+@pin
 def begin(settings: Mapping[str, Any]) -> None:
     """Make this process resemble a fork of the program."""
     _prepare_process()
@@ -265,11 +277,13 @@ def _prepare_process() -> None:
     process.name = f"SwarmWorker-{process._identity[0]}"
 
 
+@pin
 def import_submodule(name: str) -> None:
     with contextlib.suppress(ImportError):  # the code may not really use it
         importlib.import_module(name)
 
 
+@pin
 def set_global(module: str, name: str, value: object) -> None:
     parents, _, attribute = name.rpartition(".")
     owner = pkgutil.resolve_name(f"{module}:{parents}")
@@ -277,6 +291,7 @@ def set_global(module: str, name: str, value: object) -> None:
         setattr(getattr(owner, "__func__", owner), attribute, value)
 
 
+@pin
 def run_script(code: CodeType) -> None:
     """Run statements of the main module, and keep the globals that it already has."""
     namespace = vars(sys.modules[MAIN])
@@ -286,6 +301,7 @@ def run_script(code: CodeType) -> None:
     namespace.update(earlier)
 
 
+@pin
 def check_global(module: str, name: str, kind: str) -> None:
     """Raise ``ConfigurationError`` if a global that comes from an import is plainly not what the program has."""
     found = type(pkgutil.resolve_name(f"{module}:{name}")).__qualname__

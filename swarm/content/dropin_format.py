@@ -1,0 +1,73 @@
+"""The format of the drop-ins' tasks: its number, and the names that tasks and their results carry.
+
+A worker resolves these names in its own release, and they are part of the fingerprints with which a run is resumed.
+They must therefore stay the same when the code moves. To move a function that is listed here, keep its name and its
+``pin``, and add an alias for the old location to ``swarm/_compat/aliases.py``.
+
+The format also includes the parameters of these functions, the keys of the settings that ``begin`` gets, and the steps
+of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with tasks and journals of version 0.4.0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from swarm.content.calls import Location
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+#: Raise this if a worker of the previous release would misread a task. Workers of 0.4.0 ignore the number, so a task
+#: of a later format must also require a label that they lack.
+FORMAT: Final = 1
+
+#: The function that every task calls.
+RUNNER: Final = Location("swarm.dropin.runner", "run")
+#: The functions that tasks name, by the module that they name with them.
+FUNCTIONS: Final = {
+    RUNNER.module: ("run", "begin", "import_submodule", "set_global", "run_script", "check_global"),
+    "swarm.dropin.pickling": ("_make_function", "_fill_function", "_make_cached", "_read_line"),
+    "swarm.dropin.library_options": ("apply_options",),
+}
+#: The package name of our own copy of cloudpickle.
+CLOUDPICKLE: Final = "swarm.dropin._cloudpickle"
+#: It precedes 32 characters that may differ between runs without changing a result: a line number, or a class's ID.
+VOLATILE: Final = "swarm-volatile:"
+
+#: The keys of a result that is a pickle, and of one that is a list of steps.
+PICKLE: Final = "$pickle"
+OBJECTS: Final = "$objects"
+#: The report of a call that has raised an exception, in the list of its group's results.
+ERROR: Final = "$error"
+#: The attribute of a reported exception that holds its packed copy.
+ERROR_COPY: Final = "_swarm_copy"
+
+_NUMBER_PREFIX: Final = b"\nswarm-format:"
+_Function = TypeVar("_Function", bound=Callable[..., object])
+
+
+def pin(function: _Function) -> _Function:
+    """Make pickles name a function as ``FUNCTIONS`` does, whichever module defines it."""
+    (function.__module__,) = (module for module, names in FUNCTIONS.items() if function.__name__ in names)
+    return function
+
+
+def add_format(calls: bytes) -> bytes:
+    """Append the format's number to the pickle of a task's calls.
+
+    Workers of 0.4.0 accept no further argument, but ``pickle.loads`` ignores whatever follows a pickle.
+    """
+    return b"%b%b%d" % (calls, _NUMBER_PREFIX, FORMAT)
+
+
+def check_format(calls: bytes) -> None:
+    """Raise ``ConfigurationError`` if a task has a later format than this release knows."""
+    _, prefix, digits = calls.rpartition(_NUMBER_PREFIX)
+    # A task of 0.4.0 has no number. Its arguments may contain the prefix, but its pickle ends with a full stop.
+    number = int(digits) if prefix and digits.isdigit() else 1
+    if number > FORMAT:
+        raise ConfigurationError(
+            f"the call was not run, because its task has format {number} and the worker knows formats up to {FORMAT}",
+            hint="ask the worker's owner to upgrade task-swarm",
+        )
