@@ -30,6 +30,7 @@ from swarm.dropin.result_classes import check_class, write_state
 from swarm.errors import MalformedInput
 from swarm.executors.tracebacks import read_message
 from swarm.formatting.terminal import escape_line, escape_text
+from swarm.formatting.uncaught import escape_when_uncaught
 from swarm.functions.exceptions import Describer, create_exception, list_imported_classes, make_encodable
 from swarm.functions.guest import add_remedy
 from swarm.wire import MAX_REPORT_BYTES
@@ -71,6 +72,7 @@ def restore_exception(
     text = escape_text("\n".join(_format_traceback(report.error)))
     cause = _RemoteTraceback(f'\n"""\n{text}\n"""')  # type: ignore[arg-type]
     object.__setattr__(error, "__cause__", cause)  # the class may be frozen
+    escape_when_uncaught(error)
     return error
 
 

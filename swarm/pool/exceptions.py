@@ -22,6 +22,7 @@ from swarm.content.serialization.codec import Codec
 from swarm.errors import MalformedInput, TaskError
 from swarm.executors.tracebacks import mask_message
 from swarm.formatting.terminal import escape_line
+from swarm.formatting.uncaught import escape_when_uncaught
 from swarm.functions.exceptions import create_exception, list_imported_classes, list_slots
 from swarm.model import Reason
 
@@ -100,6 +101,8 @@ class ErrorBuilder:
             _escape_syntax_error(error)
         if raised.cause is not None:
             error.__cause__ = self._rebuild(raised.cause)
+        if self.escapes_text:  # a traceback may also show the attributes, which keep their values
+            escape_when_uncaught(error)
         return error
 
     def _list_notes(self, raised: Raised, own_notes: object, omitted: set[str]) -> list[str]:
