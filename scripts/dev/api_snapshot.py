@@ -3,17 +3,19 @@
 A snapshot is compressed text with one entry per line; ``xzless`` shows it:
 
     python swarm.client:Client.job(self, job)
+    returns swarm.client:Client.job JobView
     cli swarm crawl --output
     route GET /v1/jobs/{id}
     metric swarm_tasks
 
 A module's API is its ``__all__`` or, without one, the public functions and classes that it defines. In a signature,
-``name=`` is an optional parameter.
+``name=`` is an optional parameter. A return type is the annotation of a function or a property, as it is written.
 """
 
 from __future__ import annotations
 
 import enum
+import functools
 import inspect
 import lzma
 import os
@@ -26,7 +28,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import click
 
@@ -43,7 +45,7 @@ PROGRAMS: Final = {
 
 
 def list_python_api() -> Iterator[str]:
-    """List modules, their public names and the members of their classes."""
+    """List modules, their public names, the members of their classes, and return types."""
     for package in PACKAGES:
         found = pkgutil.walk_packages(import_module(package).__path__, f"{package}.")
         for path in (package, *(info.name for info in found if not re.search(r"\.(_|migrations)", info.name))):
@@ -56,9 +58,33 @@ def list_python_api() -> Iterator[str]:
             ]
             for name in getattr(module, "__all__", defined):
                 value = getattr(module, name)
-                yield f"python {path}:{name}{_format_signature(value)}"
+                yield from _describe(f"{path}:{name}", value)
                 for member in _list_members(value):
-                    yield f"python {path}:{name}.{member}{_format_signature(_get_member(value, member))}"
+                    yield from _describe(f"{path}:{name}.{member}", _get_member(value, member))
+
+
+def _describe(name: str, value: object) -> Iterator[str]:
+    yield f"python {name}{_format_signature(value)}"
+    if return_type := format_return_type(value):
+        yield f"returns {name} {return_type}"
+
+
+def format_return_type(value: Any) -> str | None:
+    """Return what a function or a property of ours is declared to return."""
+    if isinstance(value, property):
+        value = value.fget
+    elif isinstance(value, functools.cached_property):
+        value = value.func
+    if inspect.isclass(value) or not _is_our_callable(value):
+        return None
+    annotations = getattr(value, "__annotations__", {})
+    if "return" not in annotations:
+        return None
+    annotation = annotations["return"]
+    text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
+    if inspect.iscoroutinefunction(inspect.unwrap(value)):  # the alias of a keyword wraps it in a plain function
+        return f"Awaitable[{text}]"
+    return text
 
 
 def _is_our_callable(value: object) -> bool:
