@@ -20,16 +20,16 @@ from tests.acceptance.harness import PROJECT, Scene
 from tests.package_index import Index
 from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
+from tests.upgrade.releases import COMMITS, extract_release
 
 PROGRAMS: Final = Path(__file__).with_name("programs")
 RECORDING: Final = PROGRAMS / "recorded.json"
-COMMITS: Final = {"0.2.0": "d1a8c662", "0.3.0": "9d0fdfe1"}
 #: For each program and route, the releases that can run it.
 RUNS: Final = {
-    "orders-local": ("0.2.0", "0.3.0"),
-    "orders-installed": ("0.2.0", "0.3.0"),
-    "invoices-local": ("0.3.0",),
-    "invoices-sent": ("0.3.0",),
+    "orders-local": ("0.2.0", "0.3.0", "0.4.0"),
+    "orders-installed": ("0.2.0", "0.3.0", "0.4.0"),
+    "invoices-local": ("0.3.0", "0.4.0"),
+    "invoices-sent": ("0.3.0", "0.4.0"),
 }
 #: The notice of a bundle, with its size and digest, and a worker's address.
 _VARYING: Final = re.compile(r"^Sending code .*\n(  .*\n)*|^\[0x.*?\] ", re.MULTILINE)
@@ -73,13 +73,12 @@ def observe(run: str, directory: Path, source: Path = PROJECT) -> dict[str, Any]
 
 def main() -> None:
     recorded: dict[str, dict[str, Any]] = {run: {} for run in RUNS}
-    for release, commit in COMMITS.items():
-        with tempfile.TemporaryDirectory() as source:
-            archive = subprocess.run(["git", "archive", commit], cwd=PROJECT, capture_output=True, check=True)
-            subprocess.run(["tar", "x", "-C", source], input=archive.stdout, check=True)
+    for release in COMMITS:
+        with tempfile.TemporaryDirectory() as scratch:
+            source = extract_release(release, Path(scratch, release))
             for run in (run for run in RUNS if release in RUNS[run]):
                 with tempfile.TemporaryDirectory() as directory:
-                    recorded[run][release] = observe(run, Path(directory), Path(source))
+                    recorded[run][release] = observe(run, Path(directory), source)
     RECORDING.write_text(json.dumps(recorded, indent=2) + "\n")
 
 

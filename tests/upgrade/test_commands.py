@@ -42,6 +42,7 @@ FORMATS = {
     4: pytest.mark.long,
     5: pytest.mark.long,
     6: pytest.mark.long,
+    7: pytest.mark.long,
 }
 RELEASES = [
     pytest.param(data_format, marks=marks, id=f"format_{data_format}") for data_format, marks in FORMATS.items()

@@ -1,4 +1,4 @@
-"""Data stored in formats 2 to 6 opens whole, and its paused crawls resume."""
+"""Data stored in formats 2 to 7 opens whole, and its paused crawls resume."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_f
 
 HERE = Path(__file__).parent
 #: The formats that were recorded with ``--exports``.
-WITH_EXPORTS = ("format_4", "format_5", "format_6")
+WITH_EXPORTS = ("format_4", "format_5", "format_6", "format_7")
 PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(("format_3", *WITH_EXPORTS), recorded.LOGIN_CRAWL)}
 
 

@@ -1,4 +1,4 @@
-"""The function jobs that versions 0.2.0 and 0.3.0 stored open whole and resume, and their programs still run."""
+"""The function jobs that versions 0.2.0 to 0.4.0 stored open whole and resume, and their programs still run."""
 
 import hashlib
 import json
@@ -21,7 +21,7 @@ from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS,
 
 pytestmark = pytest.mark.xdist_group("recorded-functions")
 
-FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6"}
+FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6", "0.4.0": "format_7"}
 LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)]
 
 
@@ -43,7 +43,9 @@ def open_recorded_swarm(request, archive_name, ledger):
         yield scene.root(*options)
 
 
-@pytest.fixture(scope="module", params=["0.2.0", pytest.param("0.3.0", marks=pytest.mark.long)])
+@pytest.fixture(
+    scope="module", params=["0.2.0", *(pytest.param(one, marks=pytest.mark.long) for one in ("0.3.0", "0.4.0"))]
+)
 def version(request):
     return request.param
 

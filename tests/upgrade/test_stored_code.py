@@ -1,4 +1,4 @@
-"""The sent code and the arrays that version 0.3.0 stored open whole, and its interrupted job resumes."""
+"""The sent code and the arrays that versions 0.3.0 and 0.4.0 stored open whole, and their interrupted jobs resume."""
 
 import numpy as np
 import pytest
@@ -10,6 +10,7 @@ from tests.acceptance.harness import until
 from tests.upgrade.code_program import CALLS_BEFORE_STALL, SHAPES, TEAS
 from tests.upgrade.store_functions import CODE_PROGRAM, WORKER_OPTIONS, find_job
 from tests.upgrade.test_functions import (
+    FORMATS,
     LEDGERS,
     check_output,
     check_responses,
@@ -21,9 +22,14 @@ from tests.upgrade.test_functions import (
 pytestmark = pytest.mark.xdist_group("recorded-code")
 
 
+@pytest.fixture(scope="module", params=["0.3.0", pytest.param("0.4.0", marks=pytest.mark.long)])
+def version(request):
+    return request.param
+
+
 @pytest.fixture(scope="module", params=LEDGERS)
-def root(request):
-    with open_recorded_swarm(request, "format_6.code.tar.xz", request.param) as root:
+def root(request, version):
+    with open_recorded_swarm(request, f"{FORMATS[version]}.code.tar.xz", request.param) as root:
         root.scene.worker(root, *WORKER_OPTIONS, "--accept-code", name="alice")
         yield root
 
@@ -52,14 +58,14 @@ def test_stored_arrays_keep_their_bits(root):
         assert array.tobytes() == np.resize([0.5, np.nan, -np.inf], shape).tobytes()
 
 
-def test_interrupted_job_resumes_with_its_bundle_and_initializer(root):
+def test_interrupted_job_resumes_with_its_bundle_and_initializer(root, version):
     job = find_job(root, "interrupted")["id"]
 
     until(lambda: root.api.job(job)["counts"] == {"completed": len(TEAS)}, "the remaining calls")
 
     quotes = [{"price": price, "currency": "EUR"} for price in ("6.20", "8.00", "19.90", "11.00")]
     assert read_values(root, job) == dict(enumerate(quotes))
-    assert list_calls_run_by(root, job, "0.3.0") == list(range(CALLS_BEFORE_STALL))
+    assert list_calls_run_by(root, job, version) == list(range(CALLS_BEFORE_STALL))
 
 
 def test_program_may_still_send_code_and_prints_what_it_printed_before(root):
