@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
+from swarm.code.usage import OWN_DISTRIBUTION
 from swarm.functions.distributions import list_installed
 from swarm.resuming.history import History
 from swarm.resuming.journal import Journal
@@ -91,7 +92,8 @@ class Runs:
         for record in self.journal.records:
             if isinstance(record, Started):
                 changed = (name for name, version in record.packages.items() if packages.get(name) != version)
-                self.changed_packages.append(min(changed, default=None))
+                # An upgrade of this project keeps the tasks' format, and so their results.
+                self.changed_packages.append(min(set(changed) - {OWN_DISTRIBUTION}, default=None))
             elif isinstance(record, Defined):
                 self._definitions[record.function].append(record.dependencies)
             elif isinstance(record, Delivered):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import swarm
 from swarm.client import Client
 from swarm.content import dropin_format
 from swarm.content.cid import raw_cid
@@ -65,7 +66,7 @@ def tasks(root):
 
 def resume(home, root):
     """Resume the program, check its output, and return its messages."""
-    install_metadata(home, "0.4.0")
+    install_metadata(home, swarm.__version__)
     program = start_program(home, PROJECT, root, "--resume")
     output, messages = program.communicate("\n", TEST_TIMEOUT_S)
     recorded = (home / OUTPUT).read_text()
