@@ -36,6 +36,12 @@ __all__: list[str] = []
 #: The number of directory entries that are compared with one pattern.
 _MAX_ENTRIES: Final = 10_000
 _MAX_MODULE_DEPTH: Final = 10
+#: The kind of difference for each kind of observation that is looked up on the disk.
+_PATH_KINDS: Final[dict[str, Kind]] = {
+    Kind.PATH: Kind.PATH,
+    Kind.PATTERN: Kind.PATH,
+    Kind.DESTINATION: Kind.DESTINATION,
+}
 
 
 class Difference(NamedTuple):
@@ -69,8 +75,8 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         yield Difference(Kind.PROGRAM, name)
     elif kind == Kind.VARIABLE:
         yield from (Difference(Kind.VARIABLE, one) for one in _compare_variables(name) if one not in MACHINE_VARIABLES)
-    elif kind in (Kind.PATH, Kind.PATTERN) and (path := next(_find_paths(kind, name, project), None)):
-        yield Difference(Kind.PATH, show_path(Path(path)))
+    elif kind in _PATH_KINDS and (path := next(_find_paths(kind, name, project), None)):
+        yield Difference(_PATH_KINDS[kind], show_path(Path(path)))
 
 
 def _is_module_name(name: str) -> bool:

@@ -50,6 +50,8 @@ class Kind(enum.StrEnum):
     METADATA = "metadata"
     PATH = "path"
     PROGRAM = "program"
+    #: A missing directory in which a call tried to create a file. It is also reported as a path.
+    DESTINATION = "destination"
     #: A glob pattern for files that were listed. The caller may have more of them.
     PATTERN = "pattern"
     #: A group of entry points that was listed.

@@ -46,6 +46,8 @@ class Action(enum.IntEnum):
     APPEND = 3
     #: A link or a special file, which is only named.
     UNSUPPORTED = 4
+    #: The content has the paths of outputs that stay on the worker, separated by null bytes.
+    UNSHARED = 5
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -66,10 +68,19 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     was_read: bool = False
     #: Python has seen the file being written, and not being read. Otherwise, an equal change is ambiguous.
     is_certain: bool = False
+    #: Whether the call has left outputs on the worker. Version 0.4.0 does not say, nor does a call that only adds.
+    has_unshared: bool | None = None
 
     @property
     def path(self) -> str:
         return os.fsdecode(self.raw_path)
+
+    @property
+    def is_removal(self) -> bool:
+        """Whether this deletes a file or directory, or empties a file."""
+        if self.action is Action.FILE:
+            return not self.size_bytes and self.old_digest not in (None, digest_pieces(()))
+        return self.action is Action.DELETE
 
     def encode(self) -> bytes:
         header = msgspec.msgpack.encode(self)

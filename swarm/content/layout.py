@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -26,6 +27,9 @@ UPPER_LAYER: Final = "/.swarm/upper"
 RESERVED_PATHS: Final = ("/.swarm", "/dev", "/environment", "/proc", "/runtime", "/swarm", "/sys")
 #: It bounds the directories that a worker creates.
 _MAX_NAMES: Final = 200_000
+_CACHE_NAME: Final = re.compile(r"\.([\w.-]*[_.-])?cache")
+#: Libraries create these in a home directory, for their settings and compiled code.
+_SETTINGS_NAMES: Final = frozenset({".config", ".fontconfig", ".java", ".nv"})
 
 
 class Layout(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,8 +38,13 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     #: The working directory.
     directory: str
     home: str
-    #: The files and directories that calls may read and write. None is a link, and inner ones come first.
+    #: The files and directories that calls see. None is a link, and inner ones come first.
     shared: tuple[str, ...] = ()
+    #: The targets of ``--read`` and ``--files``. Only the caller uses them.
+    read_only: tuple[str, ...] = ()
+    writable: tuple[str, ...] = ()
+    #: The caller understands ``Action.UNSHARED`` and ``Entry.has_unshared``, which version 0.4.0 does not.
+    accepts_unshared: bool = False
     #: The empty directories in the working directory. A C library may ignore that it cannot write to a missing one.
     empty: tuple[str, ...] = ()
     #: The links through which the caller has named those, and their targets.
@@ -48,6 +57,17 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
 
     def list_paths(self) -> list[str]:
         return [self.directory, self.home, *self.shared, *self.empty, *self.links, *self.list_code_files()]
+
+    def is_read_only(self, path: str) -> bool:
+        """Return whether the innermost named path around another one is only for reading."""
+        return find_root(path, sorted((*self.read_only, *self.writable), reverse=True)) in self.read_only
+
+    def is_cache(self, path: str) -> bool:
+        """Return whether a path is the top of a library's cache or settings."""
+        if path == "/var/cache":  # Fontconfig, and so Matplotlib, writes there
+            return True
+        parent, _, name = path.rpartition("/")
+        return bool(_CACHE_NAME.fullmatch(name)) or (name in _SETTINGS_NAMES and parent == self.home.rstrip("/"))
 
     def resolve(self, path: str) -> str:
         """Return the absolute form of a path, without ``links``. This does not touch the disk."""

@@ -67,7 +67,7 @@ class Core:
         self._recorder: Final = Recorder(open_runs(is_resumed=options.resumes), is_resumed=options.resumes)
         self._replay: Replay | None = None
         self._place: Final = (ThisMachine if is_local else OtherMachines)(processes, options, self._recorder.runs)
-        self._tracker: Final = Tracker(self._place.layout) if options.files else None
+        self._tracker: Final = Tracker(self._place.layout) if self._place.layout.shared else None
         self._definition: Final = attrs.evolve(define_plain(runner.run), is_deterministic=options.job.is_spot_checked)
         self._lock: Final = threading.RLock()
         self._chunks: Final = itertools.count()

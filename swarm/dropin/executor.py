@@ -36,8 +36,9 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
 
     It takes the arguments of the standard class, and these of ``Pool``: ``client``, ``name``, ``labels``,
     ``trusted_only``, ``acceptance``, ``reward``, ``budget`` and ``settle``. It also takes ``env``, the names of
-    environment variables to send, ``files``, the paths that calls may read and write, ``resume``, which reuses the
-    previous run's results, and ``trust_results``, which unpickles results and uses only trusted workers.
+    environment variables to send, ``read``, the paths that calls may only read, ``files``, those that they may also
+    write, ``resume``, which reuses the previous run's results, and ``trust_results``, which unpickles results and uses
+    only trusted workers.
 
     Example:
         ::

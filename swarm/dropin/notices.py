@@ -19,7 +19,9 @@ _FILES_HINT: Final = "To share them, add --files {path} before the script's name
 NOTICES: Final = Notices(
     {
         Kind.MODULE: "Import them by name in the function.",
-        Kind.PATH: _FILES_HINT,
+        Kind.PATH: "To share them, add --read {path} before the script's name, or read=[...].\n"
+        "If calls also write there, use --files or files=[...] instead.",
+        Kind.DESTINATION: _FILES_HINT,
         Kind.READ_ONLY: _FILES_HINT,
         Kind.VARIABLE: "To send one, use swarm python --env NAME, or env=[NAME].",
         Kind.WRITTEN: _FILES_HINT,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.errors import ConfigurationError
-from swarm.files.rules import check_paths
+from swarm.files.rules import check_overlap, check_paths
 from swarm.jobs.job_options import JobOptions
 from swarm.model import Settle
 from swarm.wire import AcceptedBy
@@ -31,6 +31,7 @@ class Options:
     trusts_results: bool
     files: tuple[str, ...] = ()
     resumes: bool = False
+    read: tuple[str, ...] = ()
 
 
 def parse_options(**options: Any) -> Options:
@@ -52,6 +53,7 @@ def _parse(
     trust_results: bool = False,
     files: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
     resume: bool = False,
+    read: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -66,4 +68,6 @@ def _parse(
         settle=settle,
     )
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
-    return Options(job, client, variables, trust_results, paths, resume)
+    read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
+    check_overlap(paths, read_only)
+    return Options(job, client, variables, trust_results, paths, resume, read_only)

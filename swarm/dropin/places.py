@@ -80,8 +80,8 @@ class OtherMachines(SharedSwarm):
         self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self.hash_seed: Final = runs.hash_seed
-        self.layout: Final = build_layout(options.files)
-        self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if options.files else (_PYTHON_LABEL,)
+        self.layout: Final = build_layout(options.files, options.read)
+        self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
         self._variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         self._modules: Final[set[str]] = set()
@@ -140,7 +140,7 @@ class OtherMachines(SharedSwarm):
             and not (support := self._count(run, (*labels, *self._labels), trusted=is_trusted)).workers
         ):
             raise ConfigurationError(
-                "--files needs a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
+                "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
         self._record_workers(run, support)
         return self.size
@@ -185,7 +185,7 @@ class OtherMachines(SharedSwarm):
                 snapshot=snapshot,
             ),
             labels=self._labels,
-            shared=self.layout.shared,
+            layout=self.layout,
             max_per_worker=self._limit,
             relays_output=True,
             bundle=bundle,
@@ -231,7 +231,7 @@ class ThisMachine(LocalSwarm):
         self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
         self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
         self.hash_seed: Final = runs.hash_seed
-        self.layout: Final = build_layout(options.files)
+        self.layout: Final = build_layout(options.files, options.read)
         self.witness: Final = None if runs.journal.path is None else (bytes(runs.journal.path), STARTED_NS)
         initializer = processes.initializer
         if initializer is not None:

@@ -33,7 +33,7 @@ _POLL_S: Final = 0.5
 _CACHED_RESULTS: Final = 16
 _LOCAL_NOTICE: Final = (
     "Reusing local results. Files that only C libraries or other programs open are\n"
-    "not checked for changes, unless --files names them."
+    "not checked for changes, unless --read or --files names them."
 )
 
 

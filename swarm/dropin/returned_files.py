@@ -14,22 +14,29 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from swarm.api.results import Result
 from swarm.code.selection import show_path
-from swarm.content.file_archive import MAX_CHANGES, Stored, read_archive
+from swarm.content.call_reports import decode_report
+from swarm.content.environment import TEMPORARY, EnvironmentReport, Kind
+from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
+from swarm.content.layout import Layout
 from swarm.content.manifest import Relayed
 from swarm.content.trees import MAX_INPUT_BYTES
-from swarm.dropin.notices import LOCAL_HINT, MAX_LISTED, NOTICES, list_reasons
+from swarm.dropin.file_summary import Section, Summary
+from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.output import find_output
 from swarm.errors import MalformedInput, SwarmError
-from swarm.files.changes import Changes, Conflict, check_count
+from swarm.files.changes import Changes, Written, check_count
+from swarm.files.kept import KeptFiles
+from swarm.files.returned_paths import READ_ONLY
 from swarm.files.rules import HIDDEN
 from swarm.files.tracking import attribute_writes
-from swarm.files.writing import KeptFiles
-from swarm.formatting.counts import number_of
+from swarm.files.writing import Conflict
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
-from swarm.model import TaskId
+from swarm.model import Status, TaskId
 from swarm.resuming.history import History
 
 if TYPE_CHECKING:
@@ -38,9 +45,27 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 _MAX_SPOOLED_BYTES: Final = 1_000_000
+#: Enough for the names of about 100,000 outputs of one task.
+_MAX_NAMES_BYTES: Final = 10_000_000
+_REMEDIES: Final = {
+    HIDDEN: "To share a hidden directory, name it with another --files.",
+    READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
+}
 
-_kept: Final = KeptFiles()
-_refused: Final[dict[str, str]] = {}
+
+class _Program:
+    """What all of a program's pools have received."""
+
+    def __init__(self) -> None:
+        self.kept: Final = KeptFiles()
+        self.summary: Final = Summary(self.kept)
+        self.written: Final[dict[str, Written]] = {}
+        #: The lists of shared paths outside which workers have reported outputs. A worker of 0.4.0 reports only the
+        #: first ones, and not their calls, so any of its later calls may have such an output too.
+        self.too_narrow: Final[set[tuple[str, ...]]] = set()
+
+
+_program = _Program()
 
 
 class Author(NamedTuple):
@@ -55,8 +80,9 @@ class Author(NamedTuple):
 class Returned:
     """The changes of one task's calls."""
 
-    def __init__(self, client: Client, task: TaskId, changes: Relayed, shared: Sequence[str]) -> None:
-        self._shared: Final = shared
+    def __init__(self, client: Client, task: TaskId, changes: Relayed, layout: Layout) -> None:
+        self._layout: Final = layout
+        self._unshared: Final[list[str]] = []
         self._archive: Final = tempfile.SpooledTemporaryFile(_MAX_SPOOLED_BYTES)  # noqa: SIM115
         self._changes: Final[dict[int, list[Stored]]] = collections.defaultdict(list)
         self._problem: str | None = None
@@ -71,13 +97,18 @@ class Returned:
         try:
             if self._problem is not None:
                 raise SwarmError(self._problem)
+            with attribute_writes(author.map_key, ()):
+                _program.summary.begin_call(author.map_key)
+                _program.summary.add(Section.UNSHARED, dict.fromkeys(self._unshared))
+                self._unshared.clear()
             for number in (0, index + 1):
                 if changes := self._changes.pop(number, None):
                     self._apply(changes, author)
         except Conflict as exc:
+            name = escape_line(show_path(Path(exc.args[0])))
             raise SwarmError(
-                f"{function}() changed {exc}, but so has another call or the program since its submission",
-                hint=f"none of its changes were applied; its files are in {_show_kept()}\n"
+                f"{function}() changed {name}, but so has another call or the program since its submission",
+                hint=f"none of its changes were applied; its files are in {_program.summary.show_directory()}\n"
                 f"Let each call write its own file, or only append to one.\n{LOCAL_HINT}",
             ) from None
         except (SwarmError, OSError) as exc:
@@ -95,33 +126,64 @@ class Returned:
             if self._archive.tell() > MAX_INPUT_BYTES:
                 raise MalformedInput(f"they take more than {format_bytes(MAX_INPUT_BYTES)}")
         for change in read_archive(self._archive, MAX_CHANGES):
-            self._changes[change.entry.call].append(change)
+            if change.entry.action is not Action.UNSHARED:
+                self._changes[change.entry.call].append(change)
+            elif not self._unshared:  # a task has one such entry
+                self._unshared.extend(_read_names(change))
         check_count(itertools.chain.from_iterable(self._changes.values()))
 
     def _apply(self, stored: Sequence[Stored], author: Author) -> None:
+        summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
-            changes = Changes(stored, self._shared, _kept)
+            has_unshared = self._has_unshared(stored)
+            changes = Changes(stored, self._layout, _program.kept, _program.written, has_unshared=has_unshared)
             if not (author.is_reused and author.history.has_applied(author.call)):
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed) as needed:
                 changes.apply(needed)
-            if changes.refused and (len(_refused) < MAX_LISTED or {*changes.refused.values()} - {*_refused.values()}):
-                NOTICES.add(list_reasons("A call's changes to these files were set aside:", changes.refused))
-                if HIDDEN in changes.refused.values():
-                    NOTICES.add("To share a hidden directory, name it with another --files.")
-                _refused.update(changes.refused)
-        if hasattr(sys, "ps1") and (_kept.replaced_count or _refused):  # a notebook never shows the summary
-            NOTICES.add(f"Files that are replaced or set aside are kept for a week in:\n  {_show_kept()}")
+            summary.add(Section.REFUSED, changes.refused)
+            for reason in _REMEDIES.keys() & changes.refused.values():
+                NOTICES.add(_REMEDIES[reason])
+            summary.add(Section.NOT_DELETED, dict.fromkeys(changes.not_deleted))
+            summary.add_replaced(changes.replaced)
         for warning, path in changes.doubts.items():
             NOTICES.add(warning.format(escape_line(show_path(Path(path)))), key=warning + os.path.dirname(path))
 
+    def _has_unshared(self, stored: Sequence[Stored]) -> bool:
+        if (has_unshared := stored[0].entry.has_unshared) is not None:
+            return has_unshared
+        return self._layout.shared in _program.too_narrow
 
-def find_changes(result: Result) -> Relayed | None:
+
+def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:
+    """Download the changes of a finished task, if it has any."""
+    if observed := _list_observed(result):
+        with attribute_writes(None, ()):
+            _program.too_narrow.add(layout.shared)
+            _program.summary.add(Section.UNSHARED, dict.fromkeys(observed))
     try:
         output = find_output(result)
     except SwarmError:  # the call has failed without a report, and its error says so
         return None
-    return None if output is None else output.changes
+    if output is None or output.changes is None:
+        return None
+    return Returned(client, result.task, output.changes, layout)
+
+
+def _list_observed(result: Result) -> list[str]:
+    """Return the unshared outputs that a task's report has."""
+    report: EnvironmentReport | None = None
+    if result.status is not Status.COMPLETED:
+        report = decode_report(result.report).environment
+    elif result.manifest is not None and result.manifest.outcomes:
+        report = result.manifest.outcomes[0].environment
+    names = [name for kind, name in (report.observations if report else ()) if kind == Kind.WRITTEN]
+    return [os.path.expanduser(name) for name in names if not name.startswith(TEMPORARY) and "\0" not in name]
+
+
+def _read_names(change: Stored) -> list[str]:
+    entry = replace(change.entry, size_bytes=min(change.entry.size_bytes, _MAX_NAMES_BYTES))
+    return os.fsdecode(b"".join(change._replace(entry=entry).read())).split("\0")
 
 
 def _discard(archive: IO[bytes]) -> None:
@@ -129,24 +191,15 @@ def _discard(archive: IO[bytes]) -> None:
         archive.close()
 
 
-def _show_kept() -> str:
-    directory = Path(_kept.directory)
-    return f"~/{directory.relative_to(Path.home())}" if directory.is_relative_to(Path.home()) else str(directory)
-
-
 def _summarize(pid: int) -> None:
     if pid != os.getpid():
         return
-    lines = []
-    if _kept.replaced_count:
-        lines.append(f"Calls replaced, moved or deleted {number_of(_kept.replaced_count, 'file', grouped=True)}.")
-    if _kept.set_aside_count:
-        lines.append(f"{number_of(_kept.set_aside_count, 'returned file', grouped=True)} had to be set aside.")
-    if lines:
-        NOTICES.add("\n".join([*lines, f"Copies are kept for a week in:\n  {_show_kept()}"]))
+    _program.summary.show()
     if NOTICES.suggested_paths and hasattr(sys, "last_value"):  # a traceback has pushed the warning off the screen
-        options = " ".join(f"--files {path}" for path in sorted(NOTICES.suggested_paths))
-        NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {options}")
+        options = []
+        for path, kinds in sorted(NOTICES.suggested_paths.items()):
+            options.append(f"--read {path}" if kinds == {Kind.PATH} else f"--files {path}")
+        NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {' '.join(options)}")
 
 
 atexit.register(_summarize, os.getpid())

@@ -13,12 +13,13 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
+from swarm.content.layout import Layout
 from swarm.content.packed_results import ERROR
 from swarm.dropin.errors import restore_exception
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.output import OutputRelay
 from swarm.dropin.results import unpack_result
-from swarm.dropin.returned_files import Author, Returned, find_changes
+from swarm.dropin.returned_files import Author, receive_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
@@ -62,8 +63,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     confirms_errors = True
     kind: str = CODE_KIND
     relay: OutputRelay
-    #: The paths that calls may change.
-    shared: tuple[str, ...]
+    layout: Layout = attrs.field(eq=False)
     own_modules: Collection[str]
     may_pickle: bool
 
@@ -91,8 +91,8 @@ class Outcomes:
                 self.count = 1
         self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
         self._files = None
-        if isinstance(route, SentPickledRoute) and route.shared and (changes := find_changes(result)):
-            self._files = Returned(route.relay.client, result.task, changes, route.shared)
+        if isinstance(route, SentPickledRoute) and route.layout.shared:
+            self._files = receive_changes(route.relay.client, result, route.layout)
 
     def read(self, index: int, author: Author) -> tuple[bool, Any]:
         """Write a call's output and files. Return whether it has succeeded, and its value or exception."""

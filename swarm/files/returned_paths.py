@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
+from pathlib import Path
 from typing import Final
 
+from swarm.content.layout import Layout
 from swarm.files.rules import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_private, is_environment
 from swarm.formatting.file_names import fold, is_instruction_name
 
 __all__: list[str] = []
 
 EXECUTABLE: Final = "it could be run"
+READ_ONLY: Final = "it is shared with --read"
 #: A ``.pth`` file is usually a model. Python runs one only in the directories that are named here.
 _IMPORTABLE: Final = re.compile(
     r"(?s).*\.(py[cdiowxz]?|so(\.\d+)*|dylib|dll|egg|whl|dist-info|egg-info|egg-link)|__pycache__|(site|dist)-packages"
 )
-#: Scripts, and the files from which tools take commands or packages.
+#: Scripts, and the best-known files from which tools take commands. No list is complete; ``--read`` protects the rest.
 _RUNNABLE: Final = re.compile(
     r"(?s).*\.((ba|z|fi)?sh|bat|cmd|command|desktop|exe|ps1)|(gnu)?makefile|(docker|just|snake)file|node_modules"
     r"|(pyproject|uv|pylock)\.toml|uv\.lock|setup\.cfg|(tox|pytest)\.ini|requirements.*\.txt|package\.json"
@@ -32,13 +36,36 @@ def is_program(start: bytes) -> bool:
     return start.startswith(_PROGRAM_STARTS)
 
 
-def check_returned(path: str, root: str) -> str | None:
-    """Return why a worker may not change a path at or below a shared one, or None."""
+def is_read_only(path: str, layout: Layout) -> bool:
+    """Apply ``Layout.is_read_only`` to all spellings of a path. Some disks ignore case."""
+    for named in layout.read_only:
+        start = "/".join(path.split("/")[: named.count("/") + 1])
+        if start != named and fold(start) == fold(named) and _is_respelled(start):
+            path = named + path.removeprefix(start)
+    return layout.is_read_only(path)
+
+
+def _is_respelled(path: str) -> bool:
+    """Return whether a path exists under another spelling. Inodes do not tell, because FUSE numbers each spelling."""
+    if not os.path.exists(path):
+        return False
+    for part in (Path(path), *Path(path).parents[:-1]):
+        with contextlib.suppress(PermissionError):
+            if part.name not in os.listdir(part.parent):
+                return True
+    return False
+
+
+def check_returned(path: str, root: str, *, is_from_call: bool) -> str | None:
+    """Return why a worker may not change a path at or below a shared one, or None.
+
+    ``is_from_call`` says that a call wrote the file's present version.
+    """
     if os.path.realpath(path) != path:
         return "its path has a link"
     if path in map(os.path.abspath, (*sys.path, *sys.argv[:1])) and not os.path.isdir(path):
         return "Python could import it"
-    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path):
+    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path) and not is_from_call:
         return EXECUTABLE
     while True:
         parent, name = os.path.split(path)

@@ -6,7 +6,7 @@ import contextlib
 import glob
 import itertools
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -25,15 +25,15 @@ ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
 _MAX_EXAMINED: Final = 1000
 
 
-def check_paths(paths: Iterable[str | os.PathLike[str]]) -> tuple[str, ...]:
-    """Return the absolute forms of the values of ``--files``, or raise ``ConfigurationError``."""
+def check_paths(paths: Iterable[str | os.PathLike[str]], option: str = "--files") -> tuple[str, ...]:
+    """Return the absolute forms of the values of ``--files`` or ``--read``, or raise ``ConfigurationError``."""
     checked = []
     for given in map(os.fsdecode, paths):
         path = os.path.abspath(os.path.expanduser(given))
         real = os.path.realpath(path)
         if not given or (not os.path.lexists(path) and (glob.has_magic(given) or "," in given)):
-            hint = "name one directory or file at a time, as in: --files data --files results"
-            raise ConfigurationError(f"--files {given}: there is no such path", hint=hint)
+            hint = "name one directory or file at a time, as in: --read data --files results"
+            raise ConfigurationError(f"{option} {given}: there is no such path", hint=hint)
         reason = check_private(os.path.basename(real))
         if reason == HIDDEN and not os.path.isfile(real):
             reason = None
@@ -42,16 +42,23 @@ def check_paths(paths: Iterable[str | os.PathLike[str]]) -> tuple[str, ...]:
         elif is_environment(real):
             reason = ENVIRONMENT
         if reason is not None:
-            raise ConfigurationError(f"--files {given}: this cannot be shared, because {reason}")
+            raise ConfigurationError(f"{option} {given}: this cannot be shared, because {reason}")
         checked.append(path)
     return tuple(checked)
 
 
-def build_layout(paths: Iterable[str]) -> Layout:
+def check_overlap(files: Iterable[str], read: Iterable[str]) -> None:
+    """Raise ``ConfigurationError`` if a path is shared both for writing and only for reading."""
+    if both := {*map(os.path.realpath, files)} & {*map(os.path.realpath, read)}:
+        hint = "use --files if calls may change it, and --read otherwise"
+        raise ConfigurationError(f"both --read and --files name {min(both)}", hint=hint)
+
+
+def build_layout(files: Collection[str], read: Collection[str] = ()) -> Layout:
     """Return this program's layout without its code, given checked paths."""
     targets = set()
     links = {}
-    for path in paths:
+    for path in (*files, *read):
         targets.add(os.path.realpath(path))
         for part in filter(Path.is_symlink, (Path(path), *Path(path).parents)):
             links[str(part.parent.resolve() / part.name)] = os.path.realpath(part)
@@ -64,12 +71,17 @@ def build_layout(paths: Iterable[str]) -> Layout:
         directory=os.getcwd(),
         home=os.path.abspath(os.path.expanduser("~")),
         shared=tuple(shared),
+        read_only=tuple(map(os.path.realpath, read)),
+        writable=tuple(map(os.path.realpath, files)),
+        accepts_unshared=True,
         empty=tuple(sorted(path for path in _list_empty() if is_reproducible(path) and not find_root(path, shared))),
         links=links,
     )
     for path in layout.list_paths():
         if shared and not is_reproducible(path):
-            raise ConfigurationError(f"--files does not work in {path}, because the sandbox needs that path for itself")
+            raise ConfigurationError(
+                f"files cannot be shared in {path}, because the sandbox needs that path for itself"
+            )
     return layout
 
 

@@ -1,84 +1,184 @@
-"""Changes to the caller's files that leave each one whole, and the versions that are kept."""
+"""Changes to the caller's files that leave each one whole, and that never destroy a version unseen."""
 
 from __future__ import annotations
 
-import collections
 import contextlib
-import functools
 import os
 import shutil
 import subprocess
-import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple, Self
+
+from swarm.content.file_archive import Action, digest_pieces, find_entry, read_file
+from swarm.process.platform import exchange_paths, rename_exclusively
 
 __all__: list[str] = []
 
 STAGING_PREFIX: Final = ".swarm-staged-"
+#: A file with this prefix may be the only copy of a user's version, so nothing cleans it away after a kill.
+_DISPLACED_PREFIX: Final = ".swarm-replaced-"
+#: With the prefix, this many characters fit the 255 bytes of a name.
+_NAME_CHARS: Final = 50
 KEPT_S: Final = 7 * 24 * 3600
 _ABANDONED_S: Final = 24 * 3600
 #: The kernel can stop a write between two pages.
 _PAGE_BYTES: Final = 4096
 
 
-class KeptFiles:
-    """The directory for the files that one program's calls replace or delete, and for those that are set aside."""
+class Conflict(Exception):
+    """A call has changed a file that is no longer as it saw it. The argument is its path."""
 
-    def __init__(self) -> None:
-        self._versions: Final[collections.Counter[str]] = collections.Counter()
-        self.replaced_count = 0
-        self.set_aside_count = 0
 
-    @functools.cached_property
-    def directory(self) -> str:
-        return tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M-"), dir=open_state_directory("files"))
+class Displaced(NamedTuple):
+    """A version that was replaced or deleted, and the hidden name that it has until its transaction ends."""
 
-    def keep_replaced(self, path: str) -> None:
-        target = self._name("replaced", path)
+    path: str
+    hidden: str
+    digest: bytes | None
+
+
+class Transaction:
+    """Changes that are all undone if an exception ends their ``with`` block.
+
+    The user may save a file at any moment. Each old version is therefore first moved to a hidden name, and only then
+    compared with the expected digest. A difference raises ``Conflict``.
+
+    Args:
+        keep: Gets the path and the hidden name of a version that cannot be put back, because there is a newer one.
+    """
+
+    def __init__(self, keep: Callable[[str, str], None]) -> None:
+        self.displaced: Final[list[Displaced]] = []
+        self._keep: Final = keep
+        self._undo: Final = contextlib.ExitStack()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            self._undo.close()
+            return
+        for version in self.displaced:
+            os.unlink(version.hidden)
+
+    def create(self, staged: str, path: str, digest: bytes) -> None:
         try:
-            os.link(path, target)
-        except OSError:  # it is on another file system
-            shutil.copy2(path, target)
-        self.replaced_count += 1
+            rename_exclusively(staged, path)
+        except FileExistsError:
+            raise Conflict(path) from None
+        self._undo.callback(self._withdraw, path, digest)
 
-    def set_aside(self, path: str, content: Iterable[bytes]) -> None:
-        with open(self._name("set-aside", path), "xb") as file:
-            file.writelines(content)
-        self.set_aside_count += 1
+    def replace(self, staged: str, path: str, digest: bytes, old_digest: bytes | None) -> None:
+        hidden = _choose_hidden_name(path, os.path.dirname(path))
+        os.rename(staged, hidden)
+        try:
+            is_exchanged = exchange_paths(hidden, path)
+        except OSError as exc:
+            os.unlink(hidden)
+            if isinstance(exc, FileNotFoundError):
+                raise Conflict(path) from None
+            raise
+        if is_exchanged:
+            self._undo.callback(self._put_back, hidden, path)
+            self._undo.callback(self._withdraw, path, digest)
+            self._compare(Displaced(path, hidden, old_digest))
+        else:
+            os.rename(hidden, staged)
+            self.delete(path, old_digest, os.path.dirname(path))
+            self.create(staged, path, digest)
 
-    def _name(self, section: str, path: str) -> str:
-        """Return a new path. Each version has its own tree, so no file is in the way of another's parent."""
-        os.utime(self.directory)
-        while True:
-            self._versions[section + path] += 1
-            version = self._versions[section + path]
-            top = section if version == 1 else f"{section}-{version}"
-            target = f"{self.directory}/{top}{path}"
-            with contextlib.suppress(FileExistsError, NotADirectoryError):
-                os.makedirs(os.path.dirname(target), exist_ok=True)
-                if not os.path.lexists(target):
-                    return target
+    def delete(self, path: str, old_digest: bytes | None, directory: str) -> None:
+        """Delete a file. It stays in a directory of the same file system until the transaction ends."""
+        hidden = _choose_hidden_name(path, directory)
+        try:
+            os.rename(path, hidden)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        except OSError as exc:
+            raise OSError(exc.errno, exc.strerror, path) from None
+        self._undo.callback(self._put_back, hidden, path)
+        self._compare(Displaced(path, hidden, old_digest))
+
+    def append(self, staged: str, path: str) -> None:
+        """Extend a file in place, because the program may have it open."""
+        self._undo.callback(_remove_appended, staged, path, os.path.getsize(path))
+        _append(staged, path)
+
+    def create_directory(self, path: str) -> bool:
+        """Create a directory and its parents, and return whether it is new."""
+        if os.path.isdir(path):
+            return False
+        self.create_directory(os.path.dirname(path))
+        os.mkdir(path)
+        self._undo.callback(delete_directory, path)
+        return True
+
+    def delete_directory(self, path: str) -> None:
+        mode = os.stat(path).st_mode
+        if not delete_directory(path):
+            raise Conflict(path)
+        self._undo.callback(os.makedirs, path, mode, exist_ok=True)
+
+    def _compare(self, version: Displaced) -> None:
+        if version.digest is None or digest_file(version.hidden) != version.digest:
+            raise Conflict(version.path)
+        self.displaced.append(version)
+
+    def _withdraw(self, path: str, digest: bytes) -> None:
+        """Remove the version that this transaction wrote, but not a later one."""
+        hidden = _choose_hidden_name(path, os.path.dirname(path))
+        with contextlib.suppress(FileNotFoundError):
+            os.rename(path, hidden)
+            if digest_file(hidden) == digest:
+                os.unlink(hidden)
+            else:
+                self._put_back(hidden, path)
+
+    def _put_back(self, hidden: str, path: str) -> None:
+        try:
+            rename_exclusively(hidden, path)
+        except FileExistsError:
+            self._keep(path, hidden)
+            os.unlink(hidden)
+
+
+def digest_file(path: str) -> bytes | None:
+    """Return the digest of a regular file, or None if there is none."""
+    present = find_entry(path)
+    if present is None or present.entry.action is not Action.FILE:
+        return None
+    return digest_pieces(present.read())
+
+
+def delete_directory(path: str) -> bool:
+    """Delete a directory if it is empty and that is allowed, and return whether it is gone."""
+    with contextlib.suppress(OSError):
+        if os.listdir(path) == [".DS_Store"]:
+            os.unlink(f"{path}/.DS_Store")
+        os.rmdir(path)
+    return not os.path.isdir(path)
+
+
+def _choose_hidden_name(path: str, directory: str) -> str:
+    return f"{directory}/{_DISPLACED_PREFIX}{os.urandom(8).hex()}-{os.path.basename(path)[-_NAME_CHARS:]}"
 
 
 def open_state_directory(section: str) -> Path:
-    """Return a private directory, after deleting those of its subdirectories that have not changed for a week."""
+    """Return a private directory, which is created if necessary."""
     directory = Path(os.path.expanduser(os.environ.get("XDG_STATE_HOME") or "~/.local/state"), "task-swarm", section)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    for old in directory.iterdir():
-        with contextlib.suppress(OSError):
-            if time.time() - old.stat().st_mtime > KEPT_S:
-                shutil.rmtree(old)
     return directory
 
 
-def stage(path: str, content: Iterable[bytes], cleanup: contextlib.ExitStack) -> str:
+def stage(path: str, content: Iterable[bytes], cleanup: contextlib.ExitStack, *, is_private: bool) -> str:
     """Write a hidden file that can be renamed to a path, and return its name."""
     directory = next(filter(Path.is_dir, Path(path).parents))
     staged = directory / f"{STAGING_PREFIX}{os.urandom(8).hex()}"
     cleanup.callback(staged.unlink, missing_ok=True)
-    with staged.open("xb") as file:
+    with open(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_private else 0o666), "wb") as file:
         file.writelines(content)
     return str(staged)
 
@@ -90,13 +190,13 @@ def remove_abandoned(staged: str) -> None:
             os.unlink(staged)
 
 
-def append_all(pairs: Iterable[tuple[str, str]]) -> None:
-    """Append all staged files to their paths, or none. They change in place, because the program may have them open."""
-    with contextlib.ExitStack() as undo:
-        for staged, path in pairs:
-            undo.callback(os.truncate, path, os.path.getsize(path))
-            _append(staged, path)
-        undo.pop_all()
+def _remove_appended(staged: str, path: str, offset: int) -> None:
+    """Undo all or part of an append, unless the file has changed in another way since."""
+    with contextlib.suppress(OSError), open(path, "r+b") as file:
+        size_bytes = file.seek(0, os.SEEK_END) - offset
+        found = digest_pieces(read_file(path, offset, size_bytes))
+        if size_bytes > 0 and found == digest_pieces(read_file(staged, 0, size_bytes)):
+            file.truncate(offset)
 
 
 def _append(staged: str, path: str) -> None:

@@ -199,6 +199,8 @@ class Observer:
     def _note_open_error(self, error: OSError, file: Any, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
         if error.errno == errno.ENOENT and "r" not in mode:
             self._note_missing(os.path.dirname(file))
+            if self._view is not None and (name := self._name_path(os.path.dirname(file))):
+                self._add(Kind.DESTINATION, name)
         else:
             self._note_error(error)
 
@@ -289,7 +291,7 @@ class Observer:
         if self._view is None:
             paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
         else:
-            paths = self._view.find_unshared()
+            paths = self._view.report_unshared()
         if self._written:
             paths += filter(os.path.isfile, self._written - self._known)
             self._written = set()

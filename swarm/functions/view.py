@@ -38,7 +38,9 @@ from swarm.content.file_archive import (
     read_file,
     write_file,
 )
-from swarm.content.layout import CODE_LAYER, RESERVED_PATHS, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
+from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
+from swarm.formatting.counts import format_list
+from swarm.functions.unshared import UnsharedFiles
 
 __all__: list[str] = []
 
@@ -91,8 +93,7 @@ class View:
         self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
-        self._skipped: Final = {self._temporary, *RESERVED_PATHS, *layout.shared, *_list_mount_points()}
-        self._unshared = self._list_unshared()
+        self._unshared: Final = UnsharedFiles(layout, self._upper)
         self._reported_count = 0
         if layout.shared:
             sys.addaudithook(self._audit)
@@ -114,7 +115,7 @@ class View:
     def discard_changes(self) -> Iterator[None]:
         """Undo what imports do. The program has already done that on the caller's machine."""
         self.is_importing = True
-        earlier = self._list_unshared()
+        self._unshared.note_outputs()
         self._is_program_running = True
         try:
             yield
@@ -122,17 +123,22 @@ class View:
             self._is_program_running = False
             self.is_importing = False
             self._restore(self._find_touched())
-            self._unshared.update(self._list_unshared().items() - earlier.items())
+            self._unshared.discard_changes()
 
-    def find_unshared(self) -> list[str]:
-        """Return a few newly changed files that do not return to the caller. Libraries keep caches in hidden ones."""
-        if self._reported_count > _MAX_REPORTED:
+    def report_unshared(self) -> list[str]:
+        """Name the new outputs outside the shared paths in the changes, and return a few of them for a warning."""
+        if self._reported_count > _MAX_REPORTED and not self.layout.shared:
             return []
-        stamps = self._list_unshared()
-        paths = [path for path, _ in stamps.items() - self._unshared.items() if not os.path.isdir(path)]
-        self._unshared = stamps
+        paths = self._unshared.take_outputs()
+        if paths and self.layout.shared and self.layout.accepts_unshared:
+            names = b"\0".join(map(os.fsencode, paths))
+            entry = Entry(os.fsencode(UPPER_LAYER), Action.UNSHARED, len(names))
+            with contextlib.suppress(OSError):  # the call has filled the memory, and its changes matter more
+                self._save([Stored(entry, io.BytesIO(names))], 0, 0)
+        if not self.layout.shared:  # nothing can be lost, and a hidden file is probably an unknown library's
+            paths = [path for path in paths if "/." not in path.removeprefix(self.layout.directory)]
         self._reported_count += len(paths)
-        return list({os.path.dirname(path): path for path in sorted(paths, reverse=True)}.values())[:_MAX_REPORTED]
+        return list({os.path.dirname(path): path for path in reversed(paths)}.values())[:_MAX_REPORTED]
 
     @contextlib.contextmanager
     def record_changes(self, index: int | None) -> Iterator[None]:
@@ -173,7 +179,7 @@ class View:
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
         try:
             changes = [change for path in sorted(paths) for change in self._describe(path)]
-            self._save(changes, 0 if index is None else index + 1, started_ns)
+            self._save(self._check_outputs(changes, started_ns), 0 if index is None else index + 1, started_ns)
         except BaseException:
             self._restore(paths)
             raise
@@ -182,6 +188,25 @@ class View:
             self._stamps = self._list_upper()
         else:
             self._undo(change.entry for change in changes)
+
+    def _check_outputs(self, changes: Sequence[Stored], started_ns: int) -> Sequence[Stored]:
+        """Say in a call's changes whether it has left outputs here, because its removals must then not be applied."""
+        if not any(change.entry.is_removal or _is_replacement(change.entry) for change in changes):
+            return changes
+        has_unshared = self._unshared.has_outputs(started_ns, self._identify_moved(changes))
+        if self.layout.accepts_unshared:
+            return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
+        return _withhold_removals(changes) if has_unshared else changes
+
+    def _identify_moved(self, changes: Sequence[Stored]) -> set[tuple[int, int]]:
+        """Return the size and time of each removed file, unless the call returns a file, which may be its result."""
+        moved = set()
+        for entry in (change.entry for change in changes):
+            if entry.action is Action.FILE and entry.size_bytes:
+                return set()
+            if entry.is_removal and (old := self._find_original(entry.path)) and old.entry.size_bytes:
+                moved.add((old.entry.size_bytes, old.entry.modified_ns))
+        return moved
 
     def _lay_out(self) -> None:
         if not self._upper:
@@ -228,13 +253,6 @@ class View:
 
     def _list_upper(self) -> Stamps:
         return _list_stamps(self._upper, self.layout.shared, self._temporary.__eq__)
-
-    def _list_unshared(self) -> Stamps:
-        def is_skipped(path: str) -> bool:
-            is_hidden = os.path.basename(path).startswith(".") and not find_root(self.layout.directory, [path])
-            return is_hidden or path in self._skipped
-
-        return _list_stamps(self._upper, [""], is_skipped)
 
     def _find_touched(self) -> set[str]:
         """Return the paths that may have changed."""
@@ -285,6 +303,8 @@ class View:
             old = None
         if new is not None and new.entry.action is Action.FILE:
             yield from filter(None, [_describe_file(old, new, access)])
+        elif new is not None and new.entry.action is Action.DIRECTORY and old is None:
+            yield new._replace(entry=replace(new.entry, mode=posix.lstat(path).st_mode & 0o777))
         elif new is not None and (old is None or old.entry != new.entry):
             yield new
 
@@ -332,6 +352,18 @@ class View:
                 old = new._replace(entry=replace(new.entry, size_bytes=0))  # later writes to it must not get lost
             _replace(path, new, old)
         self._stamps = self._list_upper()
+
+
+def _is_replacement(entry: Entry) -> bool:
+    return entry.action is Action.FILE and entry.old_digest is not None
+
+
+def _withhold_removals(changes: Sequence[Stored]) -> list[Stored]:
+    """Protect a caller of 0.4.0, which would apply them. It learns of that from the call's output."""
+    if removed := [change.entry.path for change in changes if change.entry.is_removal]:
+        message = format_list("Not deleted, because the call has outputs outside the shared paths:", removed)
+        os.write(2, os.fsencode(f"{message}\n"))
+    return [change for change in changes if not change.entry.is_removal]
 
 
 def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Stored | None:
@@ -402,11 +434,6 @@ def _read_update(update: bytes | Path) -> list[Stored]:
         return list(read_archive(io.BytesIO(update), MAX_CHANGES))
     with update.open("rb") as archive:
         return [stored._replace(source=str(update)) for stored in read_archive(archive, MAX_CHANGES)]
-
-
-def _list_mount_points() -> Iterator[str]:
-    for line in Path("/proc/self/mounts").read_bytes().splitlines():
-        yield os.fsdecode(line.split()[1].replace(rb"\040", b" "))
 
 
 def _copy_layer(layer: str) -> None:

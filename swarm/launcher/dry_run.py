@@ -23,10 +23,14 @@ from swarm.functions.imports import Module, list_imported_names, resolve_import
 __all__: list[str] = []
 
 
-def list_and_exit(paths: Sequence[str]) -> NoReturn:
+def list_and_exit(files: Sequence[str], read: Sequence[str]) -> NoReturn:
     code = 0
     try:
-        for section in (*_describe_code(), *_describe_files(paths), "Nothing was sent, and the program did not run."):
+        for section in (
+            *_describe_code(),
+            *_describe_files(files, read),
+            "Nothing was sent, and the program did not run.",
+        ):
             sys.stdout.write(f"{section}\n")
         sys.stdout.flush()
     except BrokenPipeError:
@@ -60,11 +64,14 @@ def _find_main() -> Module:
     raise ConfigurationError("--dry-run needs an existing script or module")
 
 
-def _describe_files(paths: Sequence[str]) -> Iterator[str]:
-    if not paths:
-        yield "No files are shared. To share a directory, add: --files PATH"
+def _describe_files(files: Sequence[str], read: Sequence[str]) -> Iterator[str]:
+    if not files and not read:
+        yield "No files are shared. To share a directory, add --read PATH or --files PATH."
         return
-    layout = build_layout(paths)
+    layout = build_layout(files, read)
+    for heading, paths in (("Calls may only read:", layout.read_only), ("Calls may read and write:", layout.writable)):
+        if paths:
+            yield _list(heading, [show_path(Path(path)) for path in paths])
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
     sizes = {}

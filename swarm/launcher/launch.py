@@ -27,7 +27,7 @@ def launch_program(
 ) -> NoReturn:
     """Run ``python`` with some arguments. ``options`` are keyword arguments for all of its pools."""
     parsed = parse_options(**options)
-    options = {**options, "files": parsed.files}  # the program may change its directory
+    options = {**options, "files": parsed.files, "read": parsed.read}  # the program may change its directory
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
     launch = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}

@@ -41,7 +41,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     if "SWARM_LAUNCH_CHILD" in os.environ:  # a process of the local swarm needs only the modules
         return
     if "address" not in launch:
-        list_and_exit(launch["options"]["files"])
+        list_and_exit(launch["options"]["files"], launch["options"]["read"])
     INTERPRETER_VARIABLES.update(variables, SWARM_LAUNCH_CHILD="1")
     DEFAULTS.update(launch["options"])
     broker = Proxy(launch["address"], 0)

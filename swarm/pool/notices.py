@@ -29,6 +29,7 @@ _TEXTS: Final = {
         "looked for files that only this machine has",
         "Pass pool.put(path), or name files beside the code in include=[...].",
     ),
+    Kind.DESTINATION: ("tried to write to directories that only this machine has", "Return swarm.File(path)."),
     Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
     Kind.READ_ONLY: ("could not change files on its worker", "Write a temporary file, and return swarm.File(path)."),
     Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
@@ -45,7 +46,8 @@ class Notices:
 
     def __init__(self, remedies: Mapping[Kind, str] | None = None) -> None:
         self._remedies: Final = remedies or {}
-        self.suggested_paths: Final[set[str]] = set()
+        #: The kinds of differences that sharing each path would remove.
+        self.suggested_paths: Final[dict[str, set[Kind]]] = collections.defaultdict(set)
         self._messages: Final[set[str]] = set()
         self._packages: Final[set[str]] = set()
         self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
@@ -100,18 +102,23 @@ class Notices:
             if key not in named and len(named) <= _MAX_NAMES:
                 named.add(key)
                 new[kind].append(name if len(named) <= _MAX_NAMES else "and more, which are not listed")
+        new[Kind.PATH] = [name for name in new[Kind.PATH] if name not in new[Kind.DESTINATION]]
         for kind, names in new.items():
-            action, remedy = _TEXTS[kind]
-            ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
-            remedy = self._remedies.get(kind, remedy)
-            if "{path}" in remedy:
-                path = shell.quote(_choose_shared_path(names[0]))
-                remedy = remedy.format(path=path)
-                if names[0].startswith((TEMPORARY, f"{tempfile.gettempdir()}/")):
-                    remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory instead."
-                else:
-                    self.suggested_paths.add(path)
-            self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
+            if names:
+                self._add_difference(function, kind, names)
+
+    def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
+        action, remedy = _TEXTS[kind]
+        ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
+        remedy = self._remedies.get(kind, remedy)
+        if "{path}" in remedy:
+            path = shell.quote(_choose_shared_path(names[0]))
+            remedy = remedy.format(path=path)
+            if names[0].startswith((TEMPORARY, f"{tempfile.gettempdir()}/")):
+                remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory instead."
+            else:
+                self.suggested_paths[path].add(kind)
+        self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
 
 
 def _choose_shared_path(name: str) -> str:

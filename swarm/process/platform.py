@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import functools
 import math
 import mmap
@@ -24,6 +25,11 @@ _AUTOGROUP_INTERVAL_S: Final = 0.1
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
+_AT_FDCWD: Final = -100
+#: The flags of ``renameat2`` on Linux, and of ``renamex_np`` on macOS.
+_RENAME_EXCHANGE: Final = 2
+_RENAME_NOREPLACE: Final = 1 if _IS_LINUX else 4
+_COPYFILE_ACL_AND_XATTR: Final = 5
 _REUSED_BLOCK_BYTES: Final = 16 * 1024 * 1024
 
 
@@ -242,6 +248,74 @@ def _watch_parent(parent_pid: int) -> None:
     while os.getppid() == parent_pid:
         time.sleep(_PARENT_CHECK_INTERVAL_S)
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+def exchange_paths(first: str, second: str) -> bool:
+    """Swap two files atomically, or return False if their file system cannot do that."""
+    return _rename(first, second, _RENAME_EXCHANGE)
+
+
+def rename_exclusively(source: str, target: str) -> None:
+    """Rename a file, or raise ``FileExistsError``."""
+    if _rename(source, target, _RENAME_NOREPLACE):
+        return
+    try:
+        os.link(source, target, follow_symlinks=False)
+    except OSError:  # the target exists, or the file system has no hard links either
+        if os.path.lexists(target):
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), target) from None
+        os.rename(source, target)
+    else:
+        os.unlink(source)
+
+
+def _rename(source: str, target: str, flag: int) -> bool:
+    old, new = os.fsencode(source), os.fsencode(target)
+    if _IS_LINUX:
+        code = _call_libc("renameat2", _AT_FDCWD, old, _AT_FDCWD, new, flag)
+    else:
+        code = _call_libc("renamex_np", old, new, flag)
+    if code in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EPERM):  # EPERM may come from a seccomp filter
+        return False
+    if code:
+        raise OSError(code, os.strerror(code), target)
+    return True
+
+
+def copy_extended_attributes(source: str, target: str) -> None:
+    """Give a file the ACL and the extended attributes of another, or raise ``OSError``."""
+    if not _IS_LINUX:
+        code = _call_libc("copyfile", os.fsencode(source), os.fsencode(target), None, _COPYFILE_ACL_AND_XATTR)
+        if code not in (0, errno.ENOTSUP):
+            raise OSError(code, os.strerror(code), target)
+        return
+    names = _list_extended_attributes(source)
+    for name in _list_extended_attributes(target) - names:  # it has inherited its directory's default ACL
+        os.removexattr(target, name)
+    for name in sorted(names, reverse=True):  # the ACL goes last, because it may forbid writing the others
+        os.setxattr(target, name, os.getxattr(source, name))
+    with contextlib.suppress(OSError):  # there is no label, or the policy chooses it
+        os.setxattr(target, "security.selinux", os.getxattr(source, "security.selinux"))
+
+
+def _list_extended_attributes(path: str) -> set[str]:
+    """Return the names, apart from those that grant privileges or vouch for the content."""
+    try:
+        return {name for name in os.listxattr(path) if not name.startswith("security.")}
+    except OSError as exc:
+        if exc.errno != errno.ENOTSUP:
+            raise
+        return set()
+
+
+def _call_libc(name: str, *arguments: int | bytes | None) -> int:
+    """Call a function, and return its error number or 0."""
+    import ctypes
+
+    function = getattr(ctypes.CDLL(None, use_errno=True), name, None)
+    if function is None:
+        return errno.ENOSYS
+    return ctypes.get_errno() if function(*arguments) else 0
 
 
 def _prctl(option: int, value: int | bytes) -> None:

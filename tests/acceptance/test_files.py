@@ -45,6 +45,7 @@ def reset(caller):
 
 def read_files(caller):
     paths = [path for name in ("data", "results") for path in (caller.home / name).rglob("*")]
+    paths = [path for path in paths if not path.name.startswith(".swarm-")]  # a killed program may leave these
     return {str(path.relative_to(caller.home)): path.is_dir() or path.read_bytes() for path in paths}
 
 
@@ -97,8 +98,11 @@ def test_random_operations_survive_a_killed_worker(caller):
 
 def test_without_the_option_the_warnings_name_it(caller):
     source = POOL + "pool.apply(lambda: (os.path.exists('data/a b.txt'), os.system('mkdir results; date >results/x')))"
+    source += "\npool.apply(lambda: open('venv/out.txt', 'w'))"
     messages = caller.run(SWARM, "python", "-c", source).stderr
-    assert "--files data" in messages
+    assert "--read data" in messages
+    assert "--read venv" not in messages
+    assert "--read data --files results --files venv" in messages
     assert "--files results" in messages
     assert not (caller.home / "results").exists()
 
@@ -145,7 +149,8 @@ def test_the_files_of_the_worker_stay_hidden(caller):
 def test_a_dry_run_lists_code_and_files(caller):
     write_files(caller.home, {"data/.env": ""})
     jobs = len(list(caller.client.jobs()))
-    done = caller.run(SWARM, "python", "--dry-run", *SHARED, "pipeline.py")
+    done = caller.run(SWARM, "python", "--dry-run", "--read", "data", "--files", "results", "pipeline.py")
+    assert "Calls may only read:\n  data\nCalls may read and write:\n  results\n" in done.stdout
     for text in ("stages.py", "data/größe.txt (3 bytes)", "results (does not exist yet)", "Not shared:\n  data/.env"):
         assert text in done.stdout, done.stderr
     assert len(list(caller.client.jobs())) == jobs
@@ -177,3 +182,39 @@ pool.map(os.system, ["echo done >>data/equal"] * 2)
     assert (caller.home / "data/private").stat().st_mode & 0o777 == 0o600
     for text in ("results/lost", "replaced data/0/a/a, which the program has open", "the same change to data/equal"):
         assert text in done.stderr
+
+
+def test_a_source_stays_if_its_output_does_not_arrive(caller):
+    commands = {
+        "archived": "mkdir -p archive; gzip <$0 >archive/a.gz; rm $0",
+        "again": "gzip <$0 >archive/a.gz; rm $0",
+        "trashed": "mkdir .trash; mv $0 .trash",
+        "home": "mkdir ~/.archive; gzip <$0 >~/.archive/a.gz; rm $0",
+        "tmp": "gzip <$0 >/tmp/a.gz; : >$0",
+        "temporary": "mv $0 $TMPDIR",
+        "read": "mv $0 data/moved",
+        "scratch": "cp $0 $TMPDIR/copy; rm $0",
+        "step": "mv $0 $TMPDIR; gzip <$TMPDIR/step >results/step.gz",
+        "cache": "for d in ~/.cache/numba ~/.config/matplotlib __pycache__; do mkdir -p $d; date >$d/x; done; rm $0",
+    }
+    write_files(caller.home / "results", {name: name for name in commands})
+    source = f"""
+pool = multiprocessing.Pool(1)
+pool.apply(os.system, ["mkdir many; cd many; seq 2000 | xargs touch"])
+pool.map(subprocess.check_call, [["sh", "-c", text, "results/" + name] for name, text in {commands}.items()], 10)
+pool.apply(os.makedirs, ["results/private", 0o700])
+pool.apply(os.remove, ["data/a b.txt"])
+"""
+    done = caller.run(SWARM, "python", "--read", "data", "--files", "results", "-c", POOL + source)
+    assert done.returncode == 0, done.stderr
+    files = read_files(caller)
+    kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
+    assert commands.keys() - kept == {"scratch", "step", "cache"}, done.stderr
+    assert "data/a b.txt" in files
+    assert "data/moved" not in files
+    assert (caller.home / "results/private").stat().st_mode & 0o777 == 0o700
+    listed = (caller.home / done.stderr.partition("list is in:")[2].split()[0].removeprefix("~/")).read_text()
+    outputs = ["many/2000", "archive/a.gz", ".trash/trashed", ".archive/a.gz", "/tmp/a.gz", "data/moved"]
+    for name in (*outputs, *(f"results/{name}" for name in kept)):
+        assert f"  {name}" in listed
+    assert not [word for word in ("numba", "matplotlib", "__pycache__", "copy") if word in listed]

@@ -21,12 +21,13 @@ __all__: list[str] = []
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     examples=[
         ("run a script", "swarm python analysis.py --scale 10"),
-        ("let its calls use two directories", "swarm python --files data --files results convert.py"),
+        ("let its calls read one directory and write another", "swarm python --read data --files results convert.py"),
         ("continue after a crash", "swarm python --resume analysis.py --scale 10"),
         ("run a module, and accept fitted models as results", "swarm python --trust-results -m lab.train"),
     ],
 )
 @click.option("--local", is_flag=True, help="Use only this machine, even if you are logged in.")
+@click.option("--read", multiple=True, metavar="PATH", help="Let calls only read this directory or file. Repeatable.")
 @click.option(
     "--files", multiple=True, metavar="PATH", help="Let calls read and write this directory or file. Repeatable."
 )
@@ -58,7 +59,8 @@ def python(arguments: tuple[str, ...], local: bool, dry_run: bool, **options: An
 
     if not arguments:
         raise click.UsageError("name a script, or a module with -m")
-    if options["files"] and os.path.exists(arguments[0]) and any(word.endswith(".py") for word in arguments[1:]):
+    shares_files = options["files"] or options["read"]
+    if shares_files and os.path.exists(arguments[0]) and any(word.endswith(".py") for word in arguments[1:]):
         _check_script(arguments[0])
     for flag in itertools.takewhile(lambda argument: re.match("-[^cm]", argument), arguments):
         if flag.startswith("--") and flag != "--version":
@@ -71,5 +73,5 @@ def python(arguments: tuple[str, ...], local: bool, dry_run: bool, **options: An
 
 def _check_script(path: str) -> None:
     if not path.endswith((".py", ".pyz")) and not os.access(f"{path}/__main__.py", os.R_OK):
-        hint = "--files takes one path, so repeat it: --files data --files results"
+        hint = "--read and --files take one path each, so repeat them: --read data --read models"
         raise ConfigurationError(f"{path} is not a script", hint=hint)

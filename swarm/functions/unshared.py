@@ -1,0 +1,129 @@
+"""The files that calls write outside the shared paths. They stay on the worker."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import posix  # the observer has wrapped the functions of os
+import re
+import sys
+import tempfile
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Final
+
+from swarm.content.layout import RESERVED_PATHS, Layout, find_root
+
+__all__: list[str] = []
+
+#: The variables that move temporary files and libraries' caches.
+_SCRATCH_VARIABLE: Final = re.compile(r"TMPDIR|MPLCONFIGDIR|HF_HOME|TORCH_HOME|\w+_CACHE(_DIR|_HOME|_PATH)?")
+#: With more files than this, a routine search looks only for new names.
+_MAX_COMPARED: Final = 1500
+
+
+class UnsharedFiles:
+    """The search for outputs. Temporary files and libraries' caches are not outputs.
+
+    Args:
+        upper: The directory below which everything appears that this process writes.
+    """
+
+    def __init__(self, layout: Layout, upper: str) -> None:
+        self._layout: Final = layout
+        self._upper: Final = upper
+        self._temporary: Final = os.environ["TMPDIR"]
+        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *_list_mount_points()}
+        self._stamps: Final[dict[str, tuple[int, ...]]] = {}
+        self._outputs: Final[set[str]] = set()
+        self.discard_changes()
+
+    def discard_changes(self) -> None:
+        """Ignore what was written since the last search."""
+        self._search(compares_all=True)
+
+    def note_outputs(self) -> None:
+        self._outputs.update(self._search(compares_all=len(self._stamps) <= _MAX_COMPARED))
+
+    def take_outputs(self) -> list[str]:
+        """Return the outputs since the last call of this method."""
+        self.note_outputs()
+        outputs = sorted(self._outputs)
+        self._outputs.clear()
+        return outputs
+
+    def has_outputs(self, started_ns: int, moved: Collection[tuple[int, int]]) -> bool:
+        """Return whether a call has left an output.
+
+        Args:
+            started_ns: The time at which it started.
+            moved: The size and modification time of each file that it deleted. A file that still has them was moved,
+                so it is an output even among temporary files.
+        """
+        changed = self._search(compares_all=True)
+        if moved:
+            for path, status in self._walk(with_scratch=True):
+                if (status.st_size, status.st_mtime_ns) in moved and status.st_ctime_ns >= started_ns:
+                    changed[path] = status.st_ctime_ns
+        self._outputs.update(changed)
+        return any(changed_ns >= started_ns for changed_ns in changed.values())
+
+    def _search(self, *, compares_all: bool) -> dict[str, int]:
+        """Return the time of each change since the last search."""
+        changed = {}
+        for path, status in self._walk(known=() if compares_all else self._stamps):
+            stamp = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+            if self._stamps.get(path) != stamp:
+                self._stamps[path] = stamp
+                changed[path] = status.st_ctime_ns
+        return changed
+
+    def _walk(self, *, known: Collection[str] = (), with_scratch: bool = False) -> Iterator[tuple[str, os.stat_result]]:
+        scratch = {self._temporary, tempfile.tempdir, *_list_scratch_variables()}
+        pending = [""]
+        while pending:
+            directory = pending.pop()
+            for entry in _list_directory(self._upper + directory or "/"):
+                path = f"{directory}/{entry.name}"
+                if path in self._skipped or entry.name == "__pycache__":
+                    continue
+                if not with_scratch and self._is_scratch(path, scratch):
+                    continue
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(path)
+                elif path not in known and (entry.is_file(follow_symlinks=False) or entry.is_symlink()):
+                    with contextlib.suppress(OSError):  # another thread has deleted it
+                        yield path, entry.stat(follow_symlinks=False)
+
+    def _is_scratch(self, path: str, named: Collection[str | None]) -> bool:
+        if path in named or self._layout.is_cache(path) or self._belongs_to_library(path):
+            return not find_root(self._layout.directory, [path])
+        return False
+
+    def _belongs_to_library(self, path: str) -> bool:
+        """Return whether a path is like ``~/.keras``, and that package is imported."""
+        home = self._layout.home.rstrip("/")
+        for prefix in (f"{home}/.local/share/", f"{home}/."):
+            if path.startswith(prefix):
+                module = sys.modules.get(path.removeprefix(prefix))
+                return "/site-packages/" in str(getattr(module, "__file__", ""))
+        return False
+
+
+def _list_directory(path: str) -> list[os.DirEntry[str]]:
+    try:
+        return list(posix.scandir(path))
+    except OSError:  # a call has made it unreadable
+        return []
+
+
+def _list_scratch_variables() -> Iterator[str]:
+    for name, value in posix.environ.items():  # the observer watches os.environ, whose data this is
+        if _SCRATCH_VARIABLE.fullmatch(os.fsdecode(name)) and value:
+            with contextlib.suppress(OSError):  # the working directory is gone
+                yield os.path.abspath(os.fsdecode(value))
+
+
+def _list_mount_points() -> Iterator[str]:
+    for line in Path("/proc/self/mounts").read_bytes().splitlines():
+        yield os.fsdecode(line.split()[1].replace(rb"\040", b" "))
