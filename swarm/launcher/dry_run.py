@@ -46,7 +46,7 @@ def list_and_exit(options: Mapping[str, Any]) -> NoReturn:
 
 def _describe(options: Options) -> Iterator[str]:
     main = _find_main()
-    layout = build_layout(options.files)
+    layout = build_layout(options.files, options.read)
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
     project = collect_project([Location(name, "") for name in names], (), main.file, partial(is_shared, layout))
     yield from _describe_code(main, project)
@@ -78,8 +78,11 @@ def _find_main() -> Module:
 def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
     """Describe the shared files. The notices of the code cover those that belong to it."""
     if not layout.shared:
-        yield "No files are shared. To share a directory, add: --files PATH"
+        yield "No files are shared. To share a directory, add --read PATH or --files PATH."
         return
+    for heading, paths in (("Calls may only read:", layout.read_only), ("Calls may read and write:", layout.writable)):
+        if paths:
+            yield _list(heading, [show_path(Path(path)) for path in paths])
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
     decisions = {path: Decision(False, reason) for path, reason in listing.withheld.items()}
