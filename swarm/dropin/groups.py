@@ -27,7 +27,7 @@ from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.resuming import Recorder
 from swarm.dropin.returned_files import Author
-from swarm.dropin.routes import Outcomes, SentPickledRoute
+from swarm.dropin.routes import Outcomes, PickledRoute, SentPickledRoute
 from swarm.dropin.stragglers import Stragglers
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
@@ -353,8 +353,11 @@ class Scheduler:
             result = future.result()
             self._record_task(group, result.task)
             self._recorder.record_delivered(key, calls[0].position, result)
-            outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
-            finished = self._review(group, outcomes)
+            if self._is_void(calls[0].context.route, result):
+                finished = {}
+            else:
+                outcomes = Outcomes(calls[0].context.route, result, self._place.stream)
+                finished = self._review(group, outcomes)
         except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
             self._retire(group, [])
             self._abandon(calls, _as_failure(exc))
@@ -369,6 +372,12 @@ class Scheduler:
             for index, call in finished.items():
                 self.deliver(call, outcomes, index)
         self._advance()
+
+    def _is_void(self, route: PickledRoute, result: Result) -> bool:
+        """Return whether a result does not count, because its function needs a withheld variable."""
+        if variable := route.find_missed_variable(result):
+            self._missed.setdefault(route.name, variable)
+        return route.name in self._missed
 
     def deliver(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> None:
         """Finish a call with the output and the outcome at an index of the task that counts, or with any error."""
@@ -386,10 +395,6 @@ class Scheduler:
         calls = group.calls
         result = outcomes.result
         route = group.tasks[0].route
-        if variable := calls[0].context.route.find_missed_variable(result):
-            self._missed.setdefault(route.name, variable)
-        if route.name in self._missed:
-            return {}
         if outcomes.count:
             finished = dict(enumerate(calls[: outcomes.count]))
             self._paces[route.name].record(len(calls), len(finished), outcomes.took_s)

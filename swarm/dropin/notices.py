@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from pathlib import Path
 from typing import Final
 
 from swarm.content.environment import Kind
-from swarm.formatting.counts import format_list
-from swarm.formatting.paths import show_path
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
@@ -28,9 +24,3 @@ NOTICES: Final = Notices(
         Kind.WRITTEN: _FILES_HINT,
     }
 )
-
-
-def list_reasons(heading: str, reasons: Mapping[str, str]) -> str:
-    return format_list(
-        heading, [f"{show_path(Path(path))}: {reason}" for path, reason in sorted(reasons.items())], MAX_LISTED
-    )

@@ -17,8 +17,7 @@ from typing import IO, TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from swarm.api.results import Result
-from swarm.content.call_reports import decode_report
-from swarm.content.environment import TEMPORARY, EnvironmentReport, Kind
+from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
 from swarm.content.layout import Layout
 from swarm.content.manifest import Relayed
@@ -35,7 +34,8 @@ from swarm.files.writing import Conflict
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
-from swarm.model import Status, TaskId
+from swarm.model import TaskId
+from swarm.pool.bundles import read_environment
 from swarm.privacy.names import HIDDEN
 from swarm.resuming.history import History
 
@@ -172,11 +172,7 @@ def receive_changes(client: Client, result: Result, layout: Layout) -> Returned 
 
 def _list_observed(result: Result) -> list[str]:
     """Return the unshared outputs that a task's report has."""
-    report: EnvironmentReport | None = None
-    if result.status is not Status.COMPLETED:
-        report = decode_report(result.report).environment
-    elif result.manifest is not None and result.manifest.outcomes:
-        report = result.manifest.outcomes[0].environment
+    report = read_environment(result)
     names = [name for kind, name in (report.observations if report else ()) if kind == Kind.WRITTEN]
     return [os.path.expanduser(name) for name in names if not name.startswith(TEMPORARY) and "\0" not in name]
 

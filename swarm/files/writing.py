@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Self
 
 from swarm.content.file_archive import Action, digest_pieces, find_entry, read_file
 from swarm.process.platform import exchange_paths, rename_exclusively
+from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
@@ -168,7 +169,7 @@ def _choose_hidden_name(path: str, directory: str) -> str:
 
 def open_state_directory(section: str) -> Path:
     """Return a private directory, which is created if necessary."""
-    directory = Path(os.path.expanduser(os.environ.get("XDG_STATE_HOME") or "~/.local/state"), "task-swarm", section)
+    directory = get_xdg_home("state") / "task-swarm" / section
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory
 

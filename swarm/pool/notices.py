@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, Kind
 from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
+from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_text
 from swarm.privacy.files import find_secret_files
 
@@ -102,7 +103,11 @@ class Notices:
             if key not in named and len(named) <= _MAX_NAMES:
                 named.add(key)
                 new[kind].append(name if len(named) <= _MAX_NAMES else "and more, which are not listed")
-        new[Kind.PATH] = [name for name in new[Kind.PATH] if name not in new[Kind.DESTINATION]]
+        private = [name for name in new[Kind.PATH] if is_credential_name(os.path.basename(name))]
+        if private:
+            heading = f"{function}() looked for private files, which stay on this machine:"
+            self.add(f"{format_list(heading, private)}\nIf it needs one of their values, pass that as an argument.")
+        new[Kind.PATH] = [name for name in new[Kind.PATH] if name not in (*private, *new[Kind.DESTINATION])]
         for kind, names in new.items():
             if names:
                 self._add_difference(function, kind, names)

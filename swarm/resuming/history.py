@@ -23,6 +23,7 @@ import attrs
 from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
 from swarm.content.layout import find_root
 from swarm.files.listing import DIRECTORY, Stamp
+from swarm.files.writing import Conflict
 from swarm.resuming.journal import Journal
 from swarm.resuming.records import (
     ABSENT,
@@ -143,13 +144,17 @@ class History:
                 self._extended.add(entry.raw_path)
             events.append(self._create(entry.raw_path, call, None, offset))
         self._save(events)
+        saved = None
         try:
             yield needed
+        except Conflict as exc:  # someone else has saved a file meanwhile, and a resumed run must notice that
+            saved = exc.args[0]
+            raise
         finally:
             events = []
             for entry in (change.entry for change in changes):
                 identity = identify(entry.raw_path, math.inf if entry.action is Action.APPEND else 0)
-                events.append(self._create(entry.raw_path, call, identity))
+                events.append(self._create(entry.raw_path, OUTSIDE if entry.path == saved else call, identity))
             self._save(events)
 
     def list_repeated_appends(self) -> list[bytes]:

@@ -48,7 +48,7 @@ print(multiprocessing.Pool().map(work, range(2)))
     files = {"helper.py": "import os\nSERVICE = len(os.environ['SERVICE'])\nAPI_KEY = 'module-planted'"}
     files |= {"data/rclone.conf": "", "data/profile.json": caller.lab.keys["alice"], "data/.gitignore": ""}
     write_files(caller.home / "app", files)
-    messages, functions = compare(caller, source, "--files", "app/data")
+    messages, functions = compare(caller, source, "--read", "app/data")
     assert functions == {"main.work"}
     for notice in (
         "Sending these environment variables: REGION, SERVICE, SIGNING",
@@ -56,6 +56,7 @@ print(multiprocessing.Pool().map(work, range(2)))
         "the global settings: the value of SIGNING in .env",
         "the global URL: a URL with a password",
         "the top level of the script: a URL with a password, a value for SMTP_PASSWORD",
+        "looked for private files, which stay on this machine: app/.env",
         "app/helper.py: it has a value for API_KEY",
         "app/data/rclone.conf: it may have credentials",
         "not sent: app/data/.gitignore: it is hidden app/data/profile.json: it has a key of the swarm",
