@@ -50,7 +50,9 @@ def _describe(options: Options) -> Iterator[str]:
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
     project = collect_project([Location(name, "") for name in names], (), main.file, partial(is_shared, layout))
     yield from _describe_code(main, project)
-    yield from _describe_files(layout, project)
+    yield from _describe_paths(layout)
+    if layout.shared:
+        yield from _describe_files(layout, project)
     yield from _describe_variables(layout, options.variables, main, project)
     yield "Nothing was sent, and the program did not run."
 
@@ -75,14 +77,16 @@ def _find_main() -> Module:
     raise ConfigurationError("--dry-run needs an existing script or module")
 
 
-def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
-    """Describe the shared files. The notices of the code cover those that belong to it."""
+def _describe_paths(layout: Layout) -> Iterator[str]:
     if not layout.shared:
         yield "No files are shared. To share a directory, add --read PATH or --files PATH."
-        return
     for heading, paths in (("Calls may only read:", layout.read_only), ("Calls may read and write:", layout.writable)):
         if paths:
             yield _list(heading, [show_path(Path(path)) for path in paths])
+
+
+def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
+    """Describe the shared files. The notices of the code cover those that belong to it."""
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
     decisions = {path: Decision(False, reason) for path, reason in listing.withheld.items()}

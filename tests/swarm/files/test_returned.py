@@ -1,5 +1,6 @@
 """The caller's checks of the files that a mock worker returns."""
 
+import contextlib
 import hashlib
 import itertools
 import os
@@ -14,14 +15,15 @@ import pytest
 
 from swarm.content.call_reports import encode_report
 from swarm.content.environment import EnvironmentReport, Kind
-from swarm.content.file_archive import Action, Entry
+from swarm.content.file_archive import Action, Entry, find_entry
 from swarm.content.manifest import Relayed
 from swarm.dropin import returned_files
 from swarm.dropin.options import parse_options
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.files.kept import KeptFiles
+from swarm.files.listing import Listing
 from swarm.files.rules import build_layout
-from swarm.files.writing import KEPT_S
+from swarm.files.writing import KEPT_S, Conflict
 from swarm.model import Status
 from swarm.resuming.history import History
 from tests.package_index import write_files
@@ -124,6 +126,19 @@ def test_a_conflict_keeps_every_version(project):
             project.receive(pack(project.data / "a.txt", content, old=b"old", was_read=was_read))
     assert (project.data / "a.txt").read_bytes() == b"first"
     assert project.list_kept() == [b"first", b"old", b"second"]
+
+
+def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
+    records = []
+    path = project.data / "a.txt"
+    history = History(SimpleNamespace(records=[], add=records.append), 0, 0)
+    history.observe([str(path)], Listing(build_layout([str(path)]), [str(path)]).stamps)
+    position = history.position
+    with contextlib.suppress(Conflict), history.record_changes(0, [find_entry(str(path))]):
+        path.write_text("saved")
+        raise Conflict(str(path))
+    resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
+    assert resumed.find_change(position, lambda _: False) == bytes(path)
 
 
 def test_versions_are_deleted_after_a_week(project):
