@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
+import pickletools
 import re
 from collections.abc import Iterator, Mapping
 from typing import Final
@@ -63,7 +66,7 @@ def search_data(data: bytes, known: Mapping[bytes, str]) -> Iterator[str]:
     if has_private_key(data):
         yield "the header of a private key"
     yield from dict.fromkeys(_search_formats(data))
-    yield from dict.fromkeys(_search_assignments(data[:_CHUNK_BYTES]))
+    yield from dict.fromkeys(_search_assignments(data))
 
 
 def _search_formats(data: bytes) -> Iterator[str]:
@@ -97,7 +100,8 @@ def _has_password(match: re.Match[bytes]) -> bool:
 
 
 def _search_assignments(data: bytes) -> Iterator[str]:
-    for match in _ASSIGNMENT.finditer(data.lower()):
+    items = None
+    for match in _ASSIGNMENT.finditer(data[:_CHUNK_BYTES].lower()):
         if match["length"]:
             value = data[match.end() : match.end() + ord(data[match.start("length") : match.end()])]
         else:
@@ -105,8 +109,33 @@ def _search_assignments(data: bytes) -> Iterator[str]:
         if match["bare"] and _IDENTIFIER.fullmatch(value):
             continue
         name = _read_name(data, match)
-        if b" " not in value and is_likely_secret(name, value.decode(errors="replace")):
+        text = value.decode(errors="replace")
+        if " " in text or not is_likely_secret(name, text):
+            continue
+        if match["length"] and items is None:
+            items = _list_dictionary_values(data)
+        if not match["length"] or text in (items or ()):  # in a list of names, the next string is no value
             yield f"a value for {name}"
+
+
+def _list_dictionary_values(data: bytes) -> set[object]:
+    """Return the strings at the start of a pickle, apart from those that prove not to be values of a dictionary."""
+    values: set[object] = set()
+    stack: list[object] = []
+    marks = []
+    with contextlib.suppress(ValueError, IndexError):  # the search may have blanked a part
+        for opcode, argument, _ in itertools.islice(pickletools.genops(data), _CHUNK_BYTES):
+            if opcode.name == "MARK":
+                marks.append(len(stack))
+            elif opcode.name != "MEMOIZE":
+                start = len(stack) - len(opcode.stack_before)
+                if pickletools.markobject in opcode.stack_before:
+                    start = marks.pop() - opcode.stack_before.index(pickletools.markobject)
+                if opcode.name in ("SETITEM", "SETITEMS"):  # the dictionary precedes its keys and values
+                    values.update(stack[start + 2 :: 2])
+                scalar = argument if isinstance(argument, str) else None
+                stack[start:] = [scalar] * len(opcode.stack_after)
+    return values.union(stack)
 
 
 def _read_name(data: bytes, match: re.Match[bytes]) -> str:

@@ -75,6 +75,13 @@ def test_ordinary_text_has_no_secret(text):
     assert list(search_data(text.encode(), {})) == []
 
 
+def test_a_list_of_names_has_no_secret():
+    def connect(user, password, timeout): ...
+
+    for value in (connect.__code__.co_varnames, ["user", "password", "created_at"], {"db_pw": argparse.Namespace}):
+        assert list(search_data(pickle.dumps({"names": value}), {})) == []
+
+
 @pytest.mark.parametrize(
     ("name", "value"),
     [
