@@ -23,8 +23,8 @@ from swarm.content.call_values import InputFile
 from swarm.dropin import runner
 from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series
 from swarm.dropin.fingerprints import list_dependencies
-from swarm.dropin.groups import Scheduler
-from swarm.dropin.local_fallback import LocalFallback
+from swarm.dropin.job_lane import JobLane
+from swarm.dropin.local_fallback import FallbackLane, LocalJob
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
@@ -32,12 +32,12 @@ from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.replay import Replay
 from swarm.dropin.restrictions import NeedsThisMachine
 from swarm.dropin.resuming import Recorder, open_runs
+from swarm.dropin.scheduler import Scheduler
 from swarm.dropin.shared_files import Sender, Version
 from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
 from swarm.files.tracking import LOCK, Tracker
 from swarm.functions.definitions import define_plain, name_module
-from swarm.jobs.runner import Run
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import Processes, Session, get_connections, open_session
@@ -80,10 +80,12 @@ class Core:
         self._files = Version()
         self._state_number = 0
         self._options: Final = options
+        self._fallback: Final = FallbackLane()
         self.refresh()
-        dispatcher, scheduler = _start_job(self._place, self._recorder)
-        self._dispatcher: Final = dispatcher
-        self.scheduler: Final = scheduler
+        dispatcher = _start_job(self._place)
+        self._lane: Final = JobLane(self._place, dispatcher, self._recorder, self._fallback.missed)
+        self.scheduler: Final = Scheduler([self._lane, self._fallback])
+        dispatcher.on_poll = self.scheduler.poll
         weakref.finalize(self, close_in_process, os.getpid(), self.scheduler.close_soon).atexit = False
         _jobs[self.scheduler] = is_awaited
 
@@ -110,7 +112,7 @@ class Core:
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
-        return self._place.size or self._place.wait_for_processes(self._get_run())
+        return self._place.size or self._place.wait_for_processes(self._lane.get_run())
 
     def accepts_initializer(self) -> bool:
         """Return False if the initializer needs this machine. Some programs do all of their work in that."""
@@ -156,7 +158,7 @@ class Core:
             if series.pickler is not None and not series.is_frozen:
                 series.pickler.forget()
             if self._recorder.is_resumed and self._replay is None:
-                self._replay = Replay(self._place, self.scheduler, self._recorder, self._get_run())
+                self._replay = Replay(self._place, self.scheduler, self._recorder, self._lane.get_run())
         (self._replay or self.scheduler).add(calls)
         for index, error in failures.items():
             receiver.finish(index, False, error)
@@ -179,16 +181,14 @@ class Core:
     def _prepare_fallback(self, place: OtherMachines) -> None:
         """Let calls that need a withheld variable run on this machine, unless the job must have particular workers."""
         is_allowed = not (self._is_metered or self._options.job.labels)
-        if is_allowed and place.fallback is None and place.variables.withheld:
+        if is_allowed and self._fallback.local is None and place.variables.withheld:
             local = ThisMachine(self._processes, self._options, self._recorder.runs)
-            place.fallback = LocalFallback(local, functools.partial(_start_local_job, self._recorder))
+            self._fallback.local = LocalJob(local, functools.partial(_start_local_job, self._recorder))
+            place.on_stop = self._fallback.local.stop
 
     def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
         self._error = reason
         NOTICES.add(f"{function}() runs on this machine, because its pool uses {reason}.")
-
-    def _get_run(self) -> Run:
-        return self._dispatcher.connected.result().run
 
     def _build_calls(
         self, chunk: Sequence[Invocation], receiver: Receiver, series: Series, first_index: int
@@ -245,7 +245,7 @@ class Core:
         if self._tracker is None:
             return
         if self._sender is None and isinstance(self._place, OtherMachines):
-            self._sender = Sender(self._tracker, self._get_run(), self._place.list_sent_code)
+            self._sender = Sender(self._tracker, self._lane.get_run(), self._place.list_sent_code)
         with LOCK:
             changed = self._tracker.find_changes(series.key, arguments)
             self._recorder.observe_files(self._tracker, changed)
@@ -275,7 +275,7 @@ class Core:
             state.digest_value("the initializer", (self._processes.initializer, self._processes.initargs))
         if self._place.is_fork:
             state.digest_globals()
-        self._place.find_route(name, state, self._get_run())  # this completes the bundle
+        self._place.find_route(name, state, self._lane.get_run())  # this completes the bundle
         return self._recorder.define(name, list_dependencies(state, self._place, self._settings), state.generators)
 
     def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
@@ -284,7 +284,9 @@ class Core:
             initializer = self._create_context(self._processes.initializer, self._initializer, None)
         return Context(
             definition=self._definition,
-            route=self._place.find_route(name_function(function), self._state, self._get_run(), self._files.snapshot),
+            route=self._place.find_route(
+                name_function(function), self._state, self._lane.get_run(), self._files.snapshot
+            ),
             function=part,
             fingerprint=self._fingerprint + part.fingerprint,
             witness=self._place.witness,
@@ -329,7 +331,7 @@ class Core:
             self._place.check(step, "the command line")
             self._unsent.append(Layer(step, ["sys.argv"], []))
         self.count_processes()  # nothing is sent without both consents
-        self._place.find_route(name, self._state, self._get_run())  # nor are the globals of a withheld module
+        self._place.find_route(name, self._state, self._lane.get_run())  # nor are the globals of a withheld module
         if variables := self._place.release_variables(self._state):
             self._unsent.insert(0, variables)  # modules read them on import
         if self._unsent:
@@ -352,23 +354,19 @@ class Core:
 
     def _upload(self, part: Part, max_inline_bytes: int) -> None:
         if isinstance(part.source, bytes) and len(part.source) > max_inline_bytes:
-            if self._place.fallback is not None:
-                self._place.fallback.keep(part, part.source)
-            run = self._get_run()
+            if self._fallback.local is not None:
+                self._fallback.local.keep(part, part.source)
+            run = self._lane.get_run()
             ref = run.client.upload_input(run.job, part.source)
             part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
 
 
-def _start_job(place: OtherMachines | ThisMachine, recorder: Recorder) -> tuple[Dispatcher, Scheduler]:
-    dispatcher = Dispatcher(place, functools.partial(_open_session, place))
-    scheduler = Scheduler(place, dispatcher, recorder)
-    dispatcher.on_poll = scheduler.poll
-    return dispatcher, scheduler
+def _start_job(place: OtherMachines | ThisMachine) -> Dispatcher:
+    return Dispatcher(place, functools.partial(_open_session, place))
 
 
-def _start_local_job(recorder: Recorder, place: ThisMachine) -> tuple[Scheduler, Run]:
-    dispatcher, scheduler = _start_job(place, recorder)
-    return scheduler, dispatcher.connected.result().run
+def _start_local_job(recorder: Recorder, place: ThisMachine) -> JobLane:
+    return JobLane(place, _start_job(place), recorder, {})
 
 
 def _open_session(place: OtherMachines | ThisMachine, resources: ExitStack) -> Session:

@@ -1,4 +1,4 @@
-"""The local swarm as a second place for calls that turn out to need a variable which stays on this machine."""
+"""The lane for calls that turn out to need a variable which stays on this machine."""
 
 from __future__ import annotations
 
@@ -9,44 +9,88 @@ import shutil
 import tempfile
 import threading
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
 from swarm.content.call_values import InputFile
-from swarm.dropin.calls import Call, Context, Receiver
-from swarm.dropin.groups import Scheduler
+from swarm.dropin.calls import Call, Context
+from swarm.dropin.job_lane import JobLane
+from swarm.dropin.lane import Finish, Group, Lane
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.parts import Part
 from swarm.dropin.places import ThisMachine
 from swarm.dropin.routes import SentPickledRoute
 from swarm.dropin.settings import pickle_variables
-from swarm.jobs.runner import Run
+from swarm.errors import ConfigurationError
 from swarm.pool.executor import close_in_process
 
 __all__: list[str] = []
 
 
-class LocalFallback:
-    """The runner of such calls. They keep their pickles, because the program may have changed their arguments since.
+class FallbackLane(Lane):
+    """A lane that runs such calls on the local swarm, or fails them if that is not allowed.
 
-    Args:
-        local: It is created with the pool, so that a fork has the right globals. It has no root until it is needed.
-        start: Starts a job on a place.
+    Attributes:
+        missed: A withheld variable that each function has looked for. The lane of the other machines adds to it.
+        local: None while calls may not run here.
     """
 
-    def __init__(self, local: ThisMachine, start: Callable[[ThisMachine], tuple[Scheduler, Run]]) -> None:
-        self._local: Final = local
+    def __init__(self) -> None:
+        self.missed: Final[dict[str, str]] = {}
+        self.local: LocalJob | None = None
+        self._groups: Final[weakref.WeakKeyDictionary[Group, Group]] = weakref.WeakKeyDictionary()
+
+    @property
+    def size(self) -> int:
+        return 1 if self.local is None else self.local.place.size
+
+    def accepts(self, call: Call) -> bool:
+        return call.context.route.name in self.missed
+
+    def run(self, group: Group, finish: Finish) -> None:
+        name = group.calls[0].context.route.name
+        variable = self.missed[name]
+        if self.local is None:
+            error = ConfigurationError(
+                f"{name}() needs the variable {variable}, which may be secret and was not sent",
+                hint=f"use swarm python --env {variable}, or env=[{variable!r}]",
+            )
+            NOTICES.add(f"Calls of {name}() failed:\n  {error}\n  {error.hint}")  # the program may ignore exceptions
+            raise error
+        NOTICES.add(f"{name}() runs on this machine, because it needs the variable {variable}.")
+        self._groups[group] = Group(list(map(self.local.convert, group.calls)), group.limit_s)
+        self.local.open().run(self._groups[group], finish)
+
+    def cancel(self, group: Group) -> None:
+        if self.local is not None:
+            self.local.open().cancel(self._groups[group])
+
+
+class LocalJob:
+    """A job on the local swarm for calls that were pickled for other machines.
+
+    They keep their pickles, because the program may have changed their arguments since. The other machines' job calls
+    ``stop`` when it ends.
+
+    Args:
+        place: It is created with the pool, so that a fork has the right globals.
+        start: Starts the job. Until it is needed, there is no local root.
+    """
+
+    def __init__(self, place: ThisMachine, start: Callable[[ThisMachine], JobLane]) -> None:
+        self.place: Final = place
         self._start: Final = start
         self._lock: Final = threading.Lock()
-        self._job: tuple[Scheduler, Run] | None = None
+        self._lane: JobLane | None = None
+        self._is_stopped = False
         self._directory: Final = Path(tempfile.mkdtemp(prefix="swarm-pickles-"))
         self._numbers: Final = itertools.count()
         self._copies: Final[weakref.WeakKeyDictionary[Part, Path]] = weakref.WeakKeyDictionary()
-        self._uploads: Final[weakref.WeakKeyDictionary[Part, Part]] = weakref.WeakKeyDictionary()
-        self._convert: Final = functools.lru_cache(maxsize=16)(self._convert_context)
+        self._parts: Final[weakref.WeakKeyDictionary[Part, Part]] = weakref.WeakKeyDictionary()
+        self._contexts: Final[weakref.WeakKeyDictionary[Context, Context]] = weakref.WeakKeyDictionary()
 
     def keep(self, part: Part, data: bytes) -> None:
         """Keep a pickle on disk while calls need it. The program drops it after its upload, and cannot download it."""
@@ -55,85 +99,59 @@ class LocalFallback:
         self._copies[part] = path
         weakref.finalize(part, close_in_process, os.getpid(), functools.partial(path.unlink, missing_ok=True))
 
-    def add(self, calls: Sequence[Call], variable: str, on_finished: Callable[[Call], None]) -> None:
-        """Run some calls, and report the end of each. If this raises an exception, none has been accepted."""
-        name = calls[0].context.route.name
-        NOTICES.add(f"{name}() runs on this machine, because it needs the variable {variable}.")
+    def open(self) -> JobLane:
         with self._lock:
-            self._job = self._job or self._start(self._local)
-            moved = [
-                attrs.evolve(
-                    call,
-                    context=self._convert(call.context),
-                    parts=tuple(map(self._convert_part, call.parts)),
-                    receiver=_Forwarder(call.receiver, functools.partial(on_finished, call)),
-                )
-                for call in calls
-            ]
-        self._job[0].add(moved)
+            if self._lane is None and self._is_stopped:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            self._lane = self._lane or self._start(self.place)
+            return self._lane
 
-    def close(self) -> None:
-        """Stop the unfinished calls, and the local processes."""
+    def convert(self, call: Call) -> Call:
+        parts = tuple(map(self._convert_part, call.parts))
+        return attrs.evolve(call, context=self._convert_context(call.context), parts=parts)
+
+    def stop(self, *, is_graceful: bool) -> None:
+        with self._lock:
+            self._is_stopped = True
         shutil.rmtree(self._directory, ignore_errors=True)
-        if self._job is None:
-            self._local.stop_processes(is_graceful=True)
+        if self._lane is None:
+            self.place.stop_processes(is_graceful=True)
+            return
+        if is_graceful:
+            self._lane.close()
         else:
-            self._job[0].terminate()
-            self._job[0].wait()
+            self._lane.abort()
+        self._lane.wait()
 
     def _convert_context(self, context: Context) -> Context:
+        if context in self._contexts:
+            return self._contexts[context]
         layers: tuple[Part, ...] = ()
         initializer = None
-        if not self._local.is_fork:
+        if not self.place.is_fork:
             assert isinstance(context.route, SentPickledRoute)  # noqa: S101 -- the calls come from other machines
             variables = Part(b"", pickle_variables(context.route.variables.values))
             layers = (variables, *map(self._convert_part, context.layers))
             if context.initializer is not None:
-                initializer = self._convert(context.initializer)
-        return attrs.evolve(
+                initializer = self._convert_context(context.initializer)
+        self._contexts[context] = attrs.evolve(
             context,
-            route=self._local.build_route(context.route.name),
+            route=self.place.build_route(context.route.name),
             function=self._convert_part(context.function),
             layers=layers,
             updates=(),
             initializer=initializer,
-            witness=self._local.witness,
+            witness=self.place.witness,
         )
+        return self._contexts[context]
 
     def _convert_part(self, part: Part) -> Part:
-        """Return a part for the local job, which cannot read the uploads of the other one."""
-        if isinstance(part.source, bytes) or self._job is None:
-            return part
-        if part not in self._uploads:
-            run = self._job[1]
+        """Return a part for this job, which cannot read the uploads of the other one."""
+        if isinstance(part.source, bytes):
+            return self._parts.setdefault(part, attrs.evolve(part))  # the original may still become an upload
+        if part not in self._parts:
+            run = self.open().get_run()
             ref = run.client.upload_input(run.job, self._copies[part].read_bytes())
             source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name=part.source.name)
-            self._uploads[part] = attrs.evolve(part, source=source)
-        return self._uploads[part]
-
-
-class _Forwarder(Receiver):
-    """A receiver that passes everything on, and then reports that its call has ended."""
-
-    def __init__(self, receiver: Receiver, on_finished: Callable[[], None]) -> None:
-        super().__init__(self._finish)
-        self._receiver: Final = receiver
-        self._on_finished: Final = on_finished
-
-    def wants(self, index: int) -> bool:
-        return self._receiver.wants(index)
-
-    def start(self) -> None:
-        self._receiver.start()
-
-    def cancel(self, index: int) -> None:
-        try:
-            self._receiver.cancel(index)
-        finally:
-            self._on_finished()
-
-    def _finish(self, index: int, is_success: bool, value: Any) -> None:
-        try:
-            self._receiver.finish(index, is_success, value)
-        finally:
-            self._on_finished()
+            self._parts[part] = attrs.evolve(part, source=source)
+        return self._parts[part]

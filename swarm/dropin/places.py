@@ -11,7 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import attrs
 
@@ -21,12 +21,10 @@ from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.manifest import ContentRef
-from swarm.dropin.calls import Call
 from swarm.dropin.logs import describe_logging
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
 from swarm.dropin.options import Options
 from swarm.dropin.output import OutputRelay
-from swarm.dropin.parts import Part
 from swarm.dropin.restrictions import NeedsThisMachine
 from swarm.dropin.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.settings import pickle_variables, read_settings
@@ -64,16 +62,6 @@ _ENCODING_NOTICE: Final = (
 )
 
 
-class Fallback(Protocol):
-    """The runner of the calls that need a withheld variable."""
-
-    def keep(self, part: Part, data: bytes) -> None: ...
-
-    def add(self, calls: Sequence[Call], variable: str, on_finished: Callable[[Call], None]) -> None: ...
-
-    def close(self) -> None: ...
-
-
 class OtherMachines(SharedSwarm):
     """The workers of a shared swarm. A pool's count of processes describes one machine.
 
@@ -85,7 +73,7 @@ class OtherMachines(SharedSwarm):
         round_trip_s: The time of the quickest request to the root.
         stragglers: None if calls are never copied.
         variables: The program's variables when its settings were last read.
-        fallback: None if no variable is withheld, or if calls may not run on this machine.
+        on_stop: Gets ``is_graceful`` when the job ends.
     """
 
     is_fork = False
@@ -107,7 +95,7 @@ class OtherMachines(SharedSwarm):
         self.hash_seed: Final = runs.hash_seed
         self.layout: Final = build_layout(options.files, options.read)
         self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
-        self.fallback: Fallback | None = None
+        self.on_stop: Callable[..., None] = lambda **_: None
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.
@@ -117,8 +105,7 @@ class OtherMachines(SharedSwarm):
         self._relay: OutputRelay | None = None
 
     def stop_processes(self, *, is_graceful: bool) -> None:
-        if self.fallback is not None:
-            self.fallback.close()
+        self.on_stop(is_graceful=is_graceful)
 
     def check(self, data: bytes, subject: str) -> None:
         if findings := self._secrets.check(data, subject):
@@ -270,7 +257,6 @@ class ThisMachine(LocalSwarm):
     round_trip_s = 0.0
     is_drop_in = True
     stragglers = None
-    fallback = None
 
     def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
         if options.job.reward_wei:

@@ -13,11 +13,12 @@ from cachetools import LRUCache, TTLCache
 from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
 from swarm.dropin.calls import Call
-from swarm.dropin.groups import Scheduler
+from swarm.dropin.job_lane import build_reader
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.places import OtherMachines, ThisMachine
 from swarm.dropin.resuming import Recorder, count_reused, explain
 from swarm.dropin.routes import Outcomes
+from swarm.dropin.scheduler import Scheduler
 from swarm.errors import ApiError
 from swarm.files.tracking import LOCK
 from swarm.formatting.ids import shorten_address
@@ -235,5 +236,5 @@ class Replay:
             NOTICES.add(_LOCAL_NOTICE)
             runs.local_tasks.print_output(attempt.task, attempt.place)
         count_reused()
-        self._scheduler.deliver(call, outcomes, attempt.place, is_reused=True)
+        self._scheduler.deliver(call, build_reader(call, outcomes, attempt.place, runs.history, is_reused=True))
         self._scheduler.reserve(-1)
