@@ -58,7 +58,7 @@ class Kind(enum.StrEnum):
     PLUGINS = "plugins"
     #: An environment variable that was read, as ``stamp_variable`` describes it, or a prefix followed by ``*``.
     VARIABLE = "variable"
-    #: A library has gone through all variables while some were withheld. The name is empty.
+    #: All variables were listed, or passed to a subprocess, while some were withheld. The name is empty.
     ALL_VARIABLES = "all_variables"
     #: A file that a call has left on the worker.
     WRITTEN = "written"

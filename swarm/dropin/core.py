@@ -72,7 +72,7 @@ class Core:
         self._definition: Final = attrs.evolve(define_plain(runner.run), is_deterministic=options.job.is_spot_checked)
         self._lock: Final = threading.RLock()
         self._chunks: Final = itertools.count()
-        self._parts: Final = Parts()
+        self._parts = Parts()
         self._contexts: Final[LRUCache[Part, Context]] = LRUCache(16)
         self._is_metered: Final = bool(options.job.reward_wei) or options.job.is_spot_checked
         self._initializer: Part | None = None
@@ -184,6 +184,7 @@ class Core:
         if is_allowed and self._fallback.local is None and place.variables.withheld:
             local = ThisMachine(self._processes, self._options, self._recorder.runs)
             self._fallback.local = LocalJob(local, functools.partial(_start_local_job, self._recorder))
+            self._parts = Parts()  # the earlier uploads have no copies
             place.on_stop = self._fallback.local.stop
 
     def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
@@ -355,7 +356,7 @@ class Core:
     def _upload(self, part: Part, max_inline_bytes: int) -> None:
         if isinstance(part.source, bytes) and len(part.source) > max_inline_bytes:
             if self._fallback.local is not None:
-                self._fallback.local.keep(part, part.source)
+                self._fallback.local.copies.add(part, part.source)
             run = self._lane.get_run()
             ref = run.client.upload_input(run.job, part.source)
             part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")

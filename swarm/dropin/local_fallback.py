@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import functools
-import itertools
-import os
-import shutil
+import contextlib
+import mmap
 import tempfile
 import threading
 import weakref
 from collections.abc import Callable
-from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 import attrs
 
@@ -19,15 +16,17 @@ from swarm.content.call_values import InputFile
 from swarm.dropin.calls import Call, Context
 from swarm.dropin.job_lane import JobLane
 from swarm.dropin.lane import Finish, Group, Lane
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.notices import NOTICES, VARIABLE_HINT
 from swarm.dropin.parts import Part
 from swarm.dropin.places import ThisMachine
 from swarm.dropin.routes import SentPickledRoute
 from swarm.dropin.settings import pickle_variables
 from swarm.errors import ConfigurationError
-from swarm.pool.executor import close_in_process
 
 __all__: list[str] = []
+
+#: A file of copies is freed when none of them is needed any more, so a new one begins at this size.
+_MAX_FILE_BYTES: Final = 64_000_000
 
 
 class FallbackLane(Lane):
@@ -69,6 +68,51 @@ class FallbackLane(Lane):
             self.local.open().cancel(self._groups[group])
 
 
+class Copies:
+    """The pickles that a pool has uploaded. It does not keep them in memory, and cannot download them."""
+
+    def __init__(self) -> None:
+        self._file: _TemporaryFile | None = None
+        self._places: Final[weakref.WeakKeyDictionary[Part, tuple[_TemporaryFile, int, int]]] = (
+            weakref.WeakKeyDictionary()
+        )
+
+    def add(self, part: Part, data: bytes) -> None:
+        """Keep a part's pickle for as long as the part exists. Few are ever read, so a full disk is no error here."""
+        try:
+            if self._file is None or self._file.stream.tell() > _MAX_FILE_BYTES:
+                self._file = _TemporaryFile()
+            offset = self._file.stream.tell()
+            self._file.stream.write(data)
+            self._file.stream.flush()
+            self._places[part] = (self._file, offset, len(data))
+        except OSError:
+            self._file = None
+
+    def read(self, part: Part) -> bytes:
+        if part not in self._places:
+            raise ConfigurationError(
+                "the call cannot run on this machine, because TMPDIR had no space for a copy of its arguments",
+                hint=VARIABLE_HINT,
+            )
+        file, offset, size_bytes = self._places[part]
+        with mmap.mmap(file.stream.fileno(), 0, access=mmap.ACCESS_READ) as mapped:  # another thread may be writing
+            return mapped[offset : offset + size_bytes]
+
+
+class _TemporaryFile:
+    """A file without a name, which is closed when nothing refers to it."""
+
+    def __init__(self) -> None:
+        self.stream: Final = tempfile.TemporaryFile()  # noqa: SIM115
+        weakref.finalize(self, _discard, self.stream)
+
+
+def _discard(stream: IO[bytes]) -> None:
+    with contextlib.suppress(OSError):  # the disk is full
+        stream.close()
+
+
 class LocalJob:
     """A job on the local swarm for calls that were pickled for other machines.
 
@@ -86,18 +130,9 @@ class LocalJob:
         self._lock: Final = threading.Lock()
         self._lane: JobLane | None = None
         self._is_stopped = False
-        self._directory: Final = Path(tempfile.mkdtemp(prefix="swarm-pickles-"))
-        self._numbers: Final = itertools.count()
-        self._copies: Final[weakref.WeakKeyDictionary[Part, Path]] = weakref.WeakKeyDictionary()
+        self.copies: Final = Copies()
         self._parts: Final[weakref.WeakKeyDictionary[Part, Part]] = weakref.WeakKeyDictionary()
         self._contexts: Final[weakref.WeakKeyDictionary[Context, Context]] = weakref.WeakKeyDictionary()
-
-    def keep(self, part: Part, data: bytes) -> None:
-        """Keep a pickle on disk while calls need it. The program drops it after its upload, and cannot download it."""
-        path = self._directory / str(next(self._numbers))
-        path.write_bytes(data)
-        self._copies[part] = path
-        weakref.finalize(part, close_in_process, os.getpid(), functools.partial(path.unlink, missing_ok=True))
 
     def open(self) -> JobLane:
         with self._lock:
@@ -113,7 +148,6 @@ class LocalJob:
     def stop(self, *, is_graceful: bool) -> None:
         with self._lock:
             self._is_stopped = True
-        shutil.rmtree(self._directory, ignore_errors=True)
         if self._lane is None:
             self.place.stop_processes(is_graceful=True)
             return
@@ -151,7 +185,7 @@ class LocalJob:
             return self._parts.setdefault(part, attrs.evolve(part))  # the original may still become an upload
         if part not in self._parts:
             run = self.open().get_run()
-            ref = run.client.upload_input(run.job, self._copies[part].read_bytes())
+            ref = run.client.upload_input(run.job, self.copies.read(part))
             source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name=part.source.name)
             self._parts[part] = attrs.evolve(part, source=source)
         return self._parts[part]

@@ -108,6 +108,7 @@ class OtherMachines(SharedSwarm):
         self.on_stop(is_graceful=is_graceful)
 
     def check(self, data: bytes, subject: str) -> None:
+        self.variables.note_data(data)
         if findings := self._secrets.check(data, subject):
             NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
 

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from swarm.content.call_values import InputFile
 from swarm.content.file_archive import Action, Entry, Stored
@@ -27,9 +27,6 @@ from swarm.jobs.runner import Run
 from swarm.privacy.files import Decision, describe_decisions
 from swarm.privacy.known import list_secrets
 from swarm.privacy.names import CREDENTIALS, KEY
-
-if TYPE_CHECKING:
-    pass
 
 __all__: list[str] = []
 

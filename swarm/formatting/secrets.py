@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
-from pathlib import Path
 from typing import Final
 
 __all__: list[str] = []
@@ -58,9 +56,6 @@ _CREDENTIAL_NAME: Final = re.compile(
     r"|secrets\.py|(client_secret.*|kaggle|token)\.json"
 )
 _SECRET_WORDS: Final = frozenset({"APIKEY", "KEY", "KEYS", "MNEMONIC", "PASSWORD", "PAT", "SECRET", "TOKEN", "WEBHOOK"})
-_READ_BYTES: Final = 1024 * 1024
-#: More than a match of ``_PRIVATE_KEYS`` takes.
-_OVERLAP_BYTES: Final = 512
 
 
 def is_sensitive_name(name: str) -> bool:
@@ -103,22 +98,6 @@ def is_credential_name(name: str) -> bool:
 
 def is_key_name(name: str) -> bool:
     return _KEY_NAME.fullmatch(name) is not None
-
-
-def is_key_file(path: Path) -> bool:
-    """Return whether a path is a file that has the name of a key, or a private key anywhere in it."""
-    if not path.is_file():
-        return False
-    if is_key_name(path.name):
-        return True
-    with path.open("rb") as file:
-        is_utf16 = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        window = b""
-        while data := file.read(_READ_BYTES):
-            window = window[-_OVERLAP_BYTES:] + (data.replace(b"\0", b"") if is_utf16 else data)
-            if has_private_key(window):
-                return True
-    return False
 
 
 def remove_url_credentials(data: bytes) -> bytes:

@@ -65,7 +65,7 @@ class Observer:
     def __init__(self, code: Path, view: View | None = None) -> None:
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
-        self._has_listed_variables = False
+        self._has_copied_variables = False
         self._view: Final = view
         self._own_files: Final = frozenset(() if view is None else view.layout.list_code_files())
         self._code: Final = f"{code}/"
@@ -99,6 +99,7 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
+            Wrapper(os.system, self._note_error, self._note_copied_variables),
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
@@ -157,7 +158,7 @@ class Observer:
     def _list_withheld_reads(self) -> list[tuple[str, str]]:
         """Return the observations that may void a result. They are in every report, and no limit drops them."""
         observations = [_encode_observation(Kind.VARIABLE, name) for name in sorted(self._missed)]
-        if self._has_listed_variables:
+        if self._has_copied_variables:
             observations.append((Kind.ALL_VARIABLES, ""))
         return observations
 
@@ -286,6 +287,7 @@ class Observer:
             self._add(Kind.PROGRAM, os.fsdecode(cmd))
 
     def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **_kwargs: Any) -> None:
+        self._note_copied_variables()
         if not shell:
             shutil.which(args[0] if isinstance(args, list | tuple) else args)
 
@@ -305,8 +307,11 @@ class Observer:
             self._iteration = (frame.f_code, frame.f_lasti)
             for name in _list_capitalized(frame.f_code):
                 self._add(Kind.VARIABLE, name)
-        elif frame is not None and get_package(frame) != "swarm" and any(WITHHELD_VARIABLES.values()):
-            self._has_listed_variables = True
+        if frame is not None and get_package(frame) != "swarm":
+            self._note_copied_variables()
+
+    def _note_copied_variables(self, *_args: Any, **_kwargs: Any) -> None:
+        self._has_copied_variables |= any(WITHHELD_VARIABLES.values())
 
     def _find_written(self) -> list[str]:
         """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 from collections.abc import Iterator, Mapping
@@ -10,7 +11,7 @@ from typing import Final, NamedTuple
 
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
-from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_file, is_key_name
+from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_name
 from swarm.privacy import names, search
 from swarm.privacy.known import list_secrets, read_text
 
@@ -19,6 +20,9 @@ __all__: list[str] = []
 #: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so they only get a warning.
 _LOGIN_NAME: Final = re.compile(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
 _MAX_LISTED: Final = 50
+_READ_BYTES: Final = 1024 * 1024
+#: More than a key needs to be recognised.
+_OVERLAP_BYTES: Final = 512
 
 
 class Decision(NamedTuple):
@@ -36,16 +40,31 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
         known: The result of ``list_secrets``.
         is_named: The user has named this file by itself, so it is sent whatever it is.
     """
-    text = read_text(path)
-    if is_key_name(path.name) or (is_key_file(path) if text is None else has_private_key(text)):
+    if is_key_name(path.name):
         return Decision(is_named, names.KEY)
-    if search.OWN_KEY.search(text or b"") or (is_named and names.is_data_directory(str(path.parent))):
-        return Decision(is_named, names.OWN_KEY)
+    if is_named and names.is_data_directory(str(path.parent)):
+        return Decision(True, names.OWN_KEY)
+    text = read_text(path)
+    for window in _read_windows(path) if text is None else [text]:
+        if has_private_key(window):
+            return Decision(is_named, names.KEY)
+        if search.OWN_KEY.search(window):
+            return Decision(is_named, names.OWN_KEY)
     if is_credential_name(path.name) or _LOGIN_NAME.fullmatch(path.name):
         return Decision(True, names.CREDENTIALS)
     if finding := next(search.search_data(text or b"", known), None):
         return Decision(True, f"it has {finding}")
-    return Decision(True)
+    return Decision(True, names.check_private(path.name) if is_named else None)
+
+
+def _read_windows(path: Path) -> Iterator[bytes]:
+    """Yield a whole file in overlapping pieces."""
+    with path.open("rb") as file:
+        is_utf16 = file.peek(2).startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        window = b""
+        while data := file.read(_READ_BYTES):
+            window = window[-_OVERLAP_BYTES:] + (data.replace(b"\0", b"") if is_utf16 else data)
+            yield window
 
 
 def describe_decisions(decisions: Mapping[Path, Decision], limit: int = _MAX_LISTED) -> Iterator[str]:

@@ -17,10 +17,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarm.formatting.secrets import ACCESS_TOKEN, is_credential_name, is_key_name, is_secret_variable
+from swarm.formatting.secrets import is_credential_name, is_key_name, is_secret_variable
 from swarm.privacy.names import check_private
 from swarm.privacy.search import search_data
-from swarm.privacy.values import is_likely_secret, is_placeholder, is_plain, is_random
+from swarm.privacy.values import is_doubtful, is_likely_secret, is_plain, is_random
 
 __all__: list[str] = []
 
@@ -28,6 +28,8 @@ __all__: list[str] = []
 MIN_SECRET_CHARS: Final = 8
 #: A larger file is not searched for passwords and tokens.
 MAX_TEXT_BYTES: Final = 1_000_000
+#: A hidden file with more values than this is a cache, whose hashes would pass for secrets.
+_MAX_SETTINGS: Final = 200
 _LIBRARY_PATHS: Final = (
     "/site-packages/",
     "/dist-packages/",
@@ -71,13 +73,6 @@ def list_secret_variables() -> Iterator[tuple[str, str]]:
             yield name, value.strip()
 
 
-def is_doubtful(name: str, value: str) -> bool:
-    """Return whether only an ambiguous name suggests that a variable is secret, as in ``SORT_KEY=timestamp``."""
-    if is_likely_secret(name, value) or ACCESS_TOKEN.search(value) or re.search("(?i)passw|secret", name):
-        return False
-    return is_plain(value) or is_placeholder(value)
-
-
 def list_secrets() -> Mapping[bytes, str]:
     """Return the values that deserve a warning wherever they occur, each with its origin."""
     return _list_secrets(os.getcwd(), tuple(os.environ.items()))
@@ -119,11 +114,14 @@ def _list_secrets(*_cache_key: object) -> Mapping[bytes, str]:
 
 @functools.lru_cache(maxsize=1)
 def _list_settings(sources: Sequence[Path], *_cache_key: object) -> list[Setting]:
-    settings = []
+    settings: list[Setting] = []
     for file in sorted({Path(path).resolve() for path in _list_candidates(sources) if os.path.isfile(path)}):
         with contextlib.suppress(OSError):
-            for match in _SETTING.finditer(os.fsdecode(read_text(file) or b"")):
-                settings.append(Setting(file, match["name"], match["double"] or match["single"] or match["bare"] or ""))
+            matches = list(_SETTING.finditer(os.fsdecode(read_text(file) or b"")))
+            if len(matches) <= _MAX_SETTINGS or is_dotenv(file):
+                settings += (
+                    Setting(file, one["name"], one["double"] or one["single"] or one["bare"] or "") for one in matches
+                )
     return settings
 
 

@@ -9,14 +9,15 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import has_private_key
-from swarm.privacy.known import MIN_SECRET_CHARS, is_doubtful, list_secret_variables, list_secrets
+from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_secrets
 from swarm.privacy.search import search_data
+from swarm.privacy.values import is_doubtful
 
 __all__: list[str] = []
 
 #: A text that only quotes a key's header goes on with a few characters and an ellipsis, or with prose.
 _WHOLE_KEY: Final = re.compile(
-    rb"PRIVATE KEY(?: BLOCK)?-----(?:(?!-----).){0,200}?[A-Za-z0-9+/]{40}"
+    rb"PRIVATE KEY(?: BLOCK)?-----(?:(?!-----).){0,5000}?[A-Za-z0-9+/]{40}"
     rb"|PRIVATE KEY-----\s+[A-Za-z0-9+/]++(?!\s*(?:\.\.\.|\xe2\x80\xa6)|[ ,.:])"
     rb"|Private-Lines: \d|AGE-SECRET-KEY-1",
     re.DOTALL,

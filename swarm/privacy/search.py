@@ -24,23 +24,26 @@ _TOKEN_CHARACTERS: Final = bytes(1 if re.match(rb"[\w.:/@+-]", bytes([code])) el
 _LONG_RUN: Final = b"\1" * 14
 
 #: This project's API keys.
-OWN_KEY: Final = re.compile(rb"s(?:rq|op|wk)_[\w-]{43}(?![\w-])")
+OWN_KEY: Final = re.compile(rb"s(?<![A-Za-z]s)(?:rq|op|wk)_[\w-]{43}(?![\w-])")
 #: The keys of GitLab, Hugging Face, OpenAI and Anthropic, and the webhooks of Slack and Discord. They are not among
 #: ``TOKEN_FORMATS``, because a variable that matches those stays here even if the code names it.
 _FURTHER_FORMATS: Final = (
     r"glpat-[\w-]{20}",
     r"hf_[A-Za-z0-9]{30}",
-    r"sk-(?=[\w-]*\d)[\w-]{20}",
+    r"sk-(?<!\w\wsk-)(?=[\w-]{0,100}\d)[\w-]{20}",
     r"hooks\.slack\.com/services/\w+/\w+/\w{8}",
     r"discord\.com/api/webhooks/\d+/[\w-]{8}",
 )
-_TOKEN: Final = re.compile("|".join([*TOKEN_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
+#: An unbounded repetition would take quadratic time.
+_BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
+_TOKEN: Final = re.compile("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
 _URL_CREDENTIALS: Final = re.compile(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
 #: The end of a name, and its value: in quotes, up to the end of a line or a parameter, or as a pickle's next string.
 _ASSIGNMENT: Final = re.compile(
-    rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w-]key))
+    rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w?&-]key)
+        |auth(?:orization)?|cookies?|credentials?|jwt|sess(?:ion)?(?:_?id)?|sid|sig(?:nature)?)
     (?:(?:\\?["'])?[ ]*(?::[ ]*str[ ]*)?[:=][ ]*
-        (?:b?\\?["'](?P<quoted>[^"'\s\\]{6,200})\\?["']|(?P<bare>[\w+/.@!$#%*-]{6,200}=*)(?=[;&\r\n\x94"']|\Z))
+        (?:b?\\?["'](?P<quoted>[^"'\r\n\\]{6,200})\\?["']|(?P<bare>[\w+/.@!$#%*-]{6,200}=*)(?=[;&\r\n\x94"']|\Z))
     |\x94\x8c(?P<length>[\x06-\xc8]))""",
     re.VERBOSE,
 )
@@ -110,12 +113,23 @@ def _search_assignments(data: bytes) -> Iterator[str]:
             continue
         name = _read_name(data, match)
         text = value.decode(errors="replace")
-        if " " in text or not is_likely_secret(name, text):
+        if not _is_secret_value(name, text, is_bare=bool(match["bare"])):
             continue
         if match["length"] and items is None:
             items = _list_dictionary_values(data)
         if not match["length"] or text in (items or ()):  # in a list of names, the next string is no value
             yield f"a value for {name}"
+
+
+def _is_secret_value(name: str, value: str, *, is_bare: bool) -> bool:
+    if name.lower() == "authorization":
+        return re.fullmatch(r"(?i)(basic|token) [\w+/.=-]{8,}", value) is not None or is_random(value)
+    if name.lower() == "key":  # this is a query's parameter
+        return is_bare and is_random(value)
+    is_passphrase = re.fullmatch("[a-z ]+", value) and name.lower().startswith("pass") and "pass" not in value
+    if " " in value and not (is_passphrase or name.lower() == "cookie"):
+        return False
+    return is_likely_secret(name, value)
 
 
 def _list_dictionary_values(data: bytes) -> set[object]:

@@ -6,6 +6,8 @@ import os
 import re
 from typing import Final
 
+from swarm.formatting.secrets import ACCESS_TOKEN, is_sensitive_name
+
 __all__: list[str] = []
 
 _MIN_PASSWORD_CHARS: Final = 6
@@ -19,11 +21,13 @@ _PASSWORD_NAME: Final = re.compile(
 )
 #: These also occur in names such as ``first_pass``.
 _SHORT_PASSWORD_NAME: Final = re.compile(r"(?i)(?<![a-z])(pass|pwd?)$")
-_TOKEN_NAME: Final = re.compile(r"(?i)(?<!page)(?<!page_)(?<!next)(?<!next_)token$")
-_KEY_NAME: Final = re.compile(r"(?i)(?<!public)(?<!pub)[_-]key$")
+_TOKEN_NAME: Final = re.compile(r"(?i)token$")
+#: These names look sensitive, but their values seldom are.
+_PUBLIC_NAME: Final = re.compile(r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(next|page)_?token$")
 #: Even a number or a word may be a secret if its variable has such a name.
-_SUSPECT_NAME: Final = re.compile(r"(?i)(?<![a-z])(auth|cred|pass|pepper|pin|priv|pw|salt)")
-#: The gap in a template, an example, the name of another variable, or a special token of a language model.
+_SUSPECT_NAME: Final = re.compile(r"(?i)(?<![a-z])(auth|cred|pass|pepper|pin|priv|pw|salt)|(?<!by)pass$|pwd?$")
+_SPECIAL_TOKEN: Final = re.compile(r"<[\w|/ ▁-]*>|\[[A-Z_]+\]")
+#: The gap in a template, an example, or the name of another variable.
 _PLACEHOLDER: Final = re.compile(
     r"[<\[].*[>\]]|.*(\{.*\}|%[s(]).*|\$\w+|\*+|[A-Z_]+_(KEY|PASSWORD|SECRET|TOKEN)"
     r"|(?i:.*(\.\.\.|xxx|your|changeme).*|(my[_-]?)?(pass|passwd|password|pwd|secret))"
@@ -47,7 +51,7 @@ def is_plain(value: str) -> bool:
 
 
 def is_placeholder(value: str) -> bool:
-    return _PLACEHOLDER.fullmatch(value) is not None
+    return _PLACEHOLDER.fullmatch(value) is not None and not is_random(value)
 
 
 def is_random(value: str) -> bool:
@@ -56,7 +60,9 @@ def is_random(value: str) -> bool:
 
 
 def may_be_secret(name: str, value: str) -> bool:
-    return bool(value) and (_SUSPECT_NAME.search(name) is not None or not is_plain(value))
+    if value.lower() in ("", "0", "1", "false", "no", "true", "yes"):
+        return False
+    return _SUSPECT_NAME.search(name) is not None or not is_plain(value)
 
 
 def is_likely_secret(name: str, value: str) -> bool:
@@ -69,9 +75,20 @@ def is_likely_secret(name: str, value: str) -> bool:
         return True
     if _SHORT_PASSWORD_NAME.search(name):
         return not (value.isalpha() or _NUMBERS.fullmatch(value))
+    if _PUBLIC_NAME.search(name):
+        return False
     if _TOKEN_NAME.search(name):
         return len(value) >= _MIN_TOKEN_CHARS and (is_random(value) or not is_word(value))
-    return _KEY_NAME.search(name) is not None and is_random(value)
+    return is_sensitive_name(name) and is_random(value)
+
+
+def is_doubtful(name: str, value: str) -> bool:
+    """Return whether only an ambiguous name suggests that a variable is secret, as in ``SORT_KEY=timestamp``."""
+    if _PASSWORD_NAME.search(name) or _SUSPECT_NAME.search(name) or "SECRET" in name.upper():
+        return False
+    if is_likely_secret(name, value) or ACCESS_TOKEN.search(value):
+        return False
+    return is_plain(value) or (_SPECIAL_TOKEN.fullmatch(value) is not None and not is_random(value))
 
 
 def is_word(value: str) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
@@ -75,6 +76,8 @@ class Variables:
             if name not in named and may_be_secret(name, value) and _comes_from(settings, name, value)
         }
         self._words: Final[set[str]] = set()
+        #: The private ones whose names occur in the data that is sent.
+        self._mentioned: Final[set[str]] = set()
 
     @property
     def withheld(self) -> set[str]:
@@ -91,6 +94,12 @@ class Variables:
         self._words.update(words)
         return {name: self.eligible[name] for name in sorted(earlier - self.withheld)}
 
+    def note_data(self, data: bytes) -> None:
+        """Note the variables that a pickle names, as a shell's command may. That does not make them go."""
+        for name in self.private:
+            if os.fsencode(name) in data:
+                self._mentioned.add(name)
+
     def find_missed(self, observations: Iterable[Observation]) -> str | None:
         """Return a variable that a worker's process has looked for, and that it lacked because it was withheld."""
         for kind, observed in observations:
@@ -105,9 +114,10 @@ class Variables:
             return True
         if name not in self.withheld:
             return False
-        if kind == Kind.ALL_VARIABLES:  # pydantic-settings selects variables by a prefix that the code gives it
+        if kind == Kind.ALL_VARIABLES:
+            # No lookup is seen in a copy or a subprocess. pydantic-settings joins a prefix and a field's name.
             prefixes = (name[: underscore.end()].upper() for underscore in re.finditer("_", name))
-            return name in self.private and not self._words.isdisjoint(prefixes)
+            return name in self._mentioned or (name in self.private and not self._words.isdisjoint(prefixes))
         if observed.endswith("*"):
             return name.startswith(observed[:-1])
         return observed.rpartition("=")[0] == name and observed != stamp_variable(name, self.values[name])

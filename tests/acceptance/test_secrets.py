@@ -127,6 +127,21 @@ print(pool.apply(first), pool.apply(second))
     assert "Sending these environment variables: DB_PW" in messages
 
 
+def test_a_lookup_in_a_shell_or_a_copy_also_runs_here(caller):
+    source = """
+COMMAND = "echo $DB_PW"
+def in_shell(): return os.popen(COMMAND).read()
+def in_copy(name): return dict(os.environ).get(name, "a wrong default")
+def elsewhere(): return os.popen("echo $REGION").read(), "REGION" in dict(os.environ)
+for function, args in ((elsewhere, []), (in_shell, []), (in_copy, ["OPENAI"])):
+    with multiprocessing.Pool(1) as pool:
+        print(pool.apply(function, args))
+"""
+    messages, _ = compare(caller, source)
+    assert messages.count("runs on this machine") == 2
+    assert "elsewhere() runs" not in messages
+
+
 def test_each_file_gets_one_decision(caller):
     files = {"pkg/__init__.py": "def f(): return 1", "pkg/local_settings.py": "", ".gitignore": "local_*"}
     files |= {"secrets.py": "", ".env": "DB_PW=hunter22\nREGION=eu-west-1"}

@@ -73,11 +73,15 @@ def test_private_files_stay_and_are_named(data):
 def test_the_keys_of_the_swarm_stay_and_other_logins_are_named(data, monkeypatch):
     key = "srq_" + "SECRET" * 7 + "1"
     own = {"swarm/profile.json": f'{{"key": "{key}"}}', "root/swarm.key": "", "root/wallet.json": "SECRET"}
+    own["large.log"] = " " * 2_000_000 + key
     logins = {"hub/token": "x", "me_accessKeys.csv": "x", "rclone.conf": "x", "run.ipynb": "out: planted-token-7"}
     write_files(data, own | logins | {"rows.csv": "timestamp,1"})
     root = Root()
     assert b"SECRET" not in root.share(data)
-    assert (root.withheld, root.doubtful) == ({"swarm/profile.json", "root"}, logins.keys() - {"run.ipynb"})
+    assert (root.withheld, root.doubtful) == (
+        {"swarm/profile.json", "root", "large.log"},
+        logins.keys() - {"run.ipynb"},
+    )
     monkeypatch.setenv("API_TOKEN", "planted-token-7")
     monkeypatch.setenv("SORT_KEY", "timestamp")
     root.share(data)
@@ -85,11 +89,11 @@ def test_the_keys_of_the_swarm_stay_and_other_logins_are_named(data, monkeypatch
 
 
 def test_a_file_that_is_named_by_itself_is_sent_with_a_warning(data):
-    write_files(data, {"water.key": "WATER", "token.json": "WORDS", "other.key": "SECRET"})
+    write_files(data, {"water.key": "WATER", "token.json": "WORDS", "other.key": "SECRET", ".Renviron": ""})
     root = Root()
-    sent = root.share(data, data / "water.key", data / "token.json")
+    sent = root.share(data, data / "water.key", data / "token.json", data / ".Renviron")
     assert (sent.count(b"WATER"), sent.count(b"WORDS"), sent.count(b"SECRET")) == (1, 1, 0)
-    assert (root.withheld, root.doubtful) == ({"other.key"}, {"water.key", "token.json"})
+    assert (root.withheld, root.doubtful) == ({"other.key"}, {"water.key", "token.json", ".Renviron"})
 
 
 def test_a_later_run_sends_only_what_has_changed(data):

@@ -33,6 +33,11 @@ HEADER = "-----BEGIN RSA " + "PRIVATE KEY-----\n"
         f"https://api.example/rows?api_key={RANDOM}&page=2",
         {"Authorization": "Bearer " + RANDOM},
         {"password": "correcthorse"},
+        {"password": "correct horse battery"},
+        f"https://lab.blob.example/data?sv=2024&sig={RANDOM}%3D",
+        f"https://maps.example/tiles?key={RANDOM}",
+        {"Authorization": "Basic YW5hOmh1bnRlcjI="},
+        {"Cookie": f"theme=dark; sessionid={RANDOM}"},
         {"_secret_value": "hunter22"},
         argparse.Namespace(batch=3, token="planted-token-7"),
         functools.partial(print, api_key="planted7"),
@@ -97,7 +102,16 @@ def test_a_doubtful_variable_only_gets_a_warning(monkeypatch, name, value):
 
 
 @pytest.mark.parametrize(
-    ("name", "value"), [("DB_PASSWORD", "postgres"), ("API_TOKEN", "planted-token-value"), ("OPENAI_KEY", RANDOM)]
+    ("name", "value"),
+    [
+        ("DB_PASSWORD", "postgres"),
+        ("API_TOKEN", "planted-token-value"),
+        ("OPENAI_KEY", RANDOM),
+        ("API_KEYS", f'["{RANDOM}"]'),
+        ("DB_PASS", "k7{Qz!9}vR2#"),
+        ("MYSQL_PWD", "Tigerlily"),
+        ("DATABASE_URL", "postgres://app:hunter22@db.yourcause.example/app"),
+    ],
 )
 def test_the_value_of_a_secret_variable_is_refused_unless_it_is_named(monkeypatch, name, value):
     monkeypatch.setenv(name, value)
@@ -108,6 +122,10 @@ def test_the_value_of_a_secret_variable_is_refused_unless_it_is_named(monkeypatc
 
 def test_a_quoted_header_gets_a_warning_and_a_key_is_refused():
     assert SecretCheck(()).check(pickle.dumps(f"Help!\n{HEADER}MIIEexample...\n"), "a post")
-    for body in (RANDOM * 2, f"Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,0A1B\n\n{RANDOM * 2}"):
+    for body in (
+        RANDOM * 2,
+        "Comment: Ana <ana@lab.example>\n" * 20 + RANDOM * 2,
+        f"Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,0A1B\n\n{RANDOM * 2}",
+    ):
         with pytest.raises(ConfigurationError, match="has a private key"):
             SecretCheck(()).check(pickle.dumps(HEADER + body), "a post")

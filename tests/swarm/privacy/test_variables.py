@@ -1,5 +1,6 @@
 """The choice of the variables that leave."""
 
+import hashlib
 import sys
 
 import pytest
@@ -12,6 +13,7 @@ from swarm.privacy.variables import Variables, list_words
 PRIVATE = {
     "DB_PW": "hunter2",
     "PIN": "4711",
+    "DBPASS": "Summer2024",
     "OPENAI": "sk-q8Zr2LmX0vT5nB7kD3wY",
     "ALERTS": "https://chat.example/hooks/abc",
     "STORAGE": "AccountName=lab;AccountKey=q8Zr2LmX0vT5==",
@@ -28,6 +30,7 @@ PLAIN = {
     "DATA": "/srv/data/2024/run_17",
     "JAVA_OPTS": "-Xmx4g -Dfile.encoding=UTF8",
     "EMPTY": "",
+    "AUTH_ENABLED": "true",
 }
 
 
@@ -80,6 +83,12 @@ def test_a_variable_goes_if_the_caller_or_the_code_names_it(load):
         "DB_PW": "hunter2"
     }
     assert variables.sent.keys() == {"ALERTS", "DB_PW"}
+
+
+def test_the_hashes_of_a_hidden_cache_are_no_secrets(load, monkeypatch):
+    monkeypatch.setattr(sys, "argv", ["main.py", ".index"])
+    hashes = {f"F{number}": hashlib.sha256(bytes(number)).hexdigest() for number in range(300)}
+    assert load(hashes, file=".index").withheld == set()
 
 
 def test_the_values_of_a_file_that_is_sent_go(load):
