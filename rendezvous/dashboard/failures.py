@@ -40,7 +40,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.TOO_LARGE: "The responses exceed the workers' size limit.",
     Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",
     Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private.",
-    Reason.WORKER_DECLINED: "The workers' owners exclude a host that these tasks need. Retry with other workers.",
+    Reason.WORKER_DECLINED: "The owners exclude a host, or limit the traffic. Retry with other workers.",
     NO_ROUTE: "No worker has the IP version that the site needs. Add one that has, then retry.",
     Reason.TOO_MANY_REDIRECTS: "The site redirected too many times, probably in a loop.",
     Reason.BAD_REDIRECT: "The site redirected to an invalid or unsupported URL.",

@@ -58,7 +58,9 @@ class Kind(enum.StrEnum):
     PLUGINS = "plugins"
     #: An environment variable that was read, as ``stamp_variable`` describes it, or a prefix followed by ``*``.
     VARIABLE = "variable"
-    #: All variables were listed, or passed to a subprocess, while some were withheld. The name is empty.
+    #: A variable that was looked for, and that the caller has withheld, as ``stamp_variable`` describes it.
+    WITHHELD = "withheld"
+    #: All variables were copied while some were withheld. The name is the package that did so, or ``subprocess``.
     ALL_VARIABLES = "all_variables"
     #: A file that a call has left on the worker.
     WRITTEN = "written"

@@ -99,6 +99,7 @@ class Core:
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
         self._has_arguments = False
+        self._is_released = False
         self._initializer = None
         self._error: BaseException | None = None
         if isinstance(self._place, OtherMachines):
@@ -106,9 +107,13 @@ class Core:
 
     def release(self) -> None:
         """Let go of the program's globals. There can be no further calls until ``refresh``."""
-        with self._lock:
-            self._state.release()
-            self._error = RuntimeError("cannot schedule new futures after shutdown")
+        self._is_released = True
+        if self._lock.acquire(blocking=False):  # a submission may be waiting for a worker, and then does this itself
+            try:
+                self._state.release()
+                self._error = RuntimeError("cannot schedule new futures after shutdown")
+            finally:
+                self._lock.release()
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
@@ -151,14 +156,13 @@ class Core:
             except NeedsThisMachine as exc:
                 self._stay_here(name_function(chunk[0][0]), exc)
                 raise
-            except ConfigurationError as exc:
-                self._error = exc
-                raise
             series.count += len(chunk)
             if series.pickler is not None and not series.is_frozen:
                 series.pickler.forget()
             if self._recorder.is_resumed and self._replay is None:
                 self._replay = Replay(self._place, self.scheduler, self._recorder, self._lane.get_run())
+        if self._is_released:
+            self.release()
         (self._replay or self.scheduler).add(calls)
         for index, error in failures.items():
             receiver.finish(index, False, error)
@@ -213,8 +217,7 @@ class Core:
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
                 failures[index] = exc
                 continue
-            self._update_state(function)  # the bundle's notices cover the shared files that it has
-            self._send_files(series, (function, args, kwargs))
+            self._send_inputs(series, (function, args, kwargs))
             context = self._find_context(function, parts[0])
             size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
             held_bytes += size_bytes
@@ -241,6 +244,14 @@ class Core:
         check = functools.partial(self._place.check, subject=f"a call of {name_function(function)}()")
         series.pickler = CallPickler(self._state, self._parts, check, series.scope)
         return series.pickler
+
+    def _send_inputs(self, series: Series, invocation: Invocation) -> None:
+        try:
+            self._update_state(invocation[0])  # the bundle's notices cover the shared files that it has
+            self._send_files(series, invocation)
+        except ConfigurationError as exc:  # a later call would lack the globals that were refused
+            self._error = exc
+            raise
 
     def _send_files(self, series: Series, arguments: object) -> None:
         if self._tracker is None:

@@ -32,6 +32,7 @@ class Section(enum.StrEnum):
     UNSHARED = "These outputs are not in a shared path, so they stayed on workers"
     REFUSED = "Calls' changes to these files were set aside"
     NOT_DELETED = "These files were not deleted, because outputs of their calls did not arrive"
+    RESCUED = "The program deleted these files after some outputs had not arrived"
     TRACKED = "Calls replaced or deleted these files, which Git tracks"
 
 
@@ -63,8 +64,12 @@ class Summary:
             lines[path] = name if reason is None else f"{name}: {reason}"
         self._save(section, [line for path, line in lines.items() if self._lines[section].get(path) != line])
         self._lines[section].update(lines)
-        if _is_interactive() or section is Section.REFUSED:
+        if _is_interactive() or section in (Section.REFUSED, Section.NOT_DELETED):
             self._announce(section, lines)
+
+    @property
+    def has_missing_outputs(self) -> bool:
+        return bool(self._lines[Section.UNSHARED] or self._lines[Section.REFUSED])
 
     def add_replaced(self, paths: Iterable[str]) -> None:
         self.add(Section.TRACKED, dict.fromkeys(filter(is_tracked, paths)))
@@ -86,7 +91,7 @@ class Summary:
         if self._kept.set_aside_count:
             counts.append(number_of(self._kept.set_aside_count, "set-aside file", grouped=True))
         if counts:
-            parts.append(f"Copies of {' and '.join(counts)} are kept for up to a week in:\n  {self.show_directory()}")
+            parts.append(f"Kept for up to a week: {' and '.join(counts)}, in\n  {self.show_directory()}")
         if parts:
             NOTICES.add("\n".join(parts))
 

@@ -117,8 +117,10 @@ class OtherMachines(SharedSwarm):
         self._secrets = SecretCheck(named)
         values = list_variables(named, os.environ)
         self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
-        withheld = {name: name in self.variables.private for name in self.variables.withheld}
-        return read_settings(self.variables.sent) | {"logging": describe_logging(), "withheld": withheld}
+        settings = read_settings(self.variables.sent) | {"logging": describe_logging()}
+        if withheld := sorted(self.variables.withheld):  # a needless key would change the fingerprints of later steps
+            settings["withheld"] = {name: name in self.variables.private for name in withheld}
+        return settings
 
     def release_variables(self, state: State) -> Layer | None:
         """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""

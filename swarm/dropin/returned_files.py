@@ -29,7 +29,7 @@ from swarm.errors import MalformedInput, SwarmError
 from swarm.files.changes import Changes, Written, check_count
 from swarm.files.kept import KeptFiles
 from swarm.files.returned_paths import READ_ONLY
-from swarm.files.tracking import attribute_writes
+from swarm.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.files.writing import Conflict
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
@@ -107,8 +107,9 @@ class Returned:
         except Conflict as exc:
             name = escape_line(show_path(Path(exc.args[0])))
             raise SwarmError(
-                f"{function}() changed {name}, but so has another call or the program since its submission",
-                hint=f"none of its changes were applied; its files are in {_program.summary.show_directory()}\n"
+                f"{function}() changed {name}, but that file has changed since the call's submission",
+                hint=f"none of its changes were applied; its files are in\n  {_program.summary.show_directory()}\n"
+                "If neither you nor the program has saved it meanwhile, another call has.\n"
                 f"Let each call write its own file, or only append to one.\n{LOCAL_HINT}",
             ) from None
         except (SwarmError, OSError) as exc:
@@ -182,6 +183,18 @@ def _read_names(change: Stored) -> list[str]:
     return os.fsdecode(b"".join(change._replace(entry=entry).read())).split("\0")
 
 
+def _keep_deleted(top: str) -> None:
+    """Keep what the program deletes once an output is missing. It may believe that its calls have archived that."""
+    if not _program.summary.has_missing_outputs:
+        return
+    with attribute_writes(None, ()):
+        files = [Path(top)] if os.path.isfile(top) else Path(top).rglob("*")
+        paths = [str(file) for file in files if file.is_file() and not file.is_symlink()]
+        for path in paths:
+            _program.kept.keep_replaced(path, path)
+        _program.summary.add(Section.RESCUED, dict.fromkeys(paths))
+
+
 def _discard(archive: IO[bytes]) -> None:
     with contextlib.suppress(OSError):  # the disk is full
         archive.close()
@@ -198,4 +211,5 @@ def _summarize(pid: int) -> None:
         NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {' '.join(options)}")
 
 
+BEFORE_DELETION.append(_keep_deleted)
 atexit.register(_summarize, os.getpid())

@@ -77,7 +77,8 @@ class SentPickledRoute(PickledRoute, SentRoute):
         if not (self.variables.secret or self.variables.private):
             return None
         report = read_environment(result)
-        return None if report is None else self.variables.find_missed(report.observations)
+        failure = "" if result.status is Status.COMPLETED else result.detail or ""
+        return self.variables.find_missed(() if report is None else report.observations, failure)
 
     def review(self, result: Result) -> bool:
         """Inspect a result, unless it does not count."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import fcntl
 import functools
 import os
 import shutil
 import tempfile
 import time
+import weakref
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -41,7 +43,12 @@ class KeptFiles:
     def directory(self) -> str:
         parent = open_state_directory("files")
         _remove_old(parent, self._max_bytes)
-        return tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M-"), dir=parent)
+        directory = tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M-"), dir=parent)
+        descriptor = os.open(directory, os.O_RDONLY)
+        weakref.finalize(self, os.close, descriptor).atexit = False
+        with contextlib.suppress(OSError):  # some file systems have no locks
+            fcntl.flock(descriptor, fcntl.LOCK_SH)
+        return directory
 
     def keep_replaced(self, path: str, source: str) -> None:
         """Keep a version of a path for a week, or raise ``OSError``. ``source`` is its present name."""
@@ -105,10 +112,12 @@ class KeptFiles:
 
 
 def _remove_old(parent: Path, max_bytes: int) -> None:
-    """Remove the directories that have not changed for a week, and the oldest of calls' versions beyond a limit."""
+    """Remove the directories that have not changed for a week, and those of calls' versions beyond a limit."""
     room_bytes = max_bytes
     for directory in sorted(parent.iterdir(), key=_read_time, reverse=True):
         with contextlib.suppress(OSError):  # another program is doing the same
+            if _is_in_use(directory):
+                continue
             status = directory.stat()
             if time.time() - status.st_mtime > KEPT_S:
                 shutil.rmtree(directory)
@@ -120,6 +129,17 @@ def _remove_old(parent: Path, max_bytes: int) -> None:
                 else:
                     shutil.rmtree(section)
                     os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _is_in_use(directory: Path) -> bool:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as exc:
+        return isinstance(exc, BlockingIOError)
+    finally:
+        os.close(descriptor)
+    return False
 
 
 def _read_time(directory: Path) -> float:

@@ -40,7 +40,10 @@ _WRITES: Final = {
 }
 #: After these, any file may have changed.
 _UNKNOWN_WRITES: Final = frozenset({"os.link", "os.symlink", "os.system", "subprocess.Popen"})
+_DELETIONS: Final = frozenset({"os.remove", "shutil.rmtree"})
 
+#: These get each shared file or directory that the program itself is about to delete. An exception prevents that.
+BEFORE_DELETION: Final[list[Callable[[str], None]]] = []
 #: It is held while shared files are read or changed. All of a program's pools share them.
 LOCK: Final = threading.RLock()
 _trackers: Final[list[weakref.ref[Tracker]]] = []
@@ -159,7 +162,22 @@ def _install_hook() -> None:
     sys.addaudithook(_audit)
 
 
+def _announce_deletion(args: tuple[Any, ...]) -> None:
+    if getattr(_thread, "is_applying", False) or args[-1] not in (None, -1):
+        return
+    try:
+        directory, name = os.path.split(os.path.abspath(os.fsdecode(args[0])))
+    except (OSError, TypeError):  # the deletion itself will fail
+        return
+    path = os.path.join(os.path.realpath(directory), name)
+    if any(find_root(path, tracker.layout.shared) for tracker in _list_trackers()):
+        for callback in BEFORE_DELETION:
+            callback(path)
+
+
 def _audit(event: str, args: tuple[Any, ...]) -> None:
+    if event in _DELETIONS:
+        _announce_deletion(args)
     if event not in _WRITES and event not in _UNKNOWN_WRITES:
         return
     if getattr(_thread, "is_applying", False) or (event == "open" and not args[2] & os.O_ACCMODE):

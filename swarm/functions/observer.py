@@ -49,8 +49,8 @@ _MAX_PER_DIRECTORY: Final = 5
 _MAX_SEEN: Final = 10_000
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
-#: The variables that the caller has withheld, and whether it matters if only a library looks for each. Libraries
-#: routinely look for optional tokens, which no release has sent.
+#: The variables that the caller has withheld, and whether every lookup of each matters. For one that no release has
+#: sent, only a call's own does: libraries look for optional tokens, and modules read them on import for other uses.
 WITHHELD_VARIABLES: Final[dict[str, bool]] = {}
 
 
@@ -65,7 +65,7 @@ class Observer:
     def __init__(self, code: Path, view: View | None = None) -> None:
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
-        self._has_copied_variables = False
+        self._copiers: Final[set[str]] = set()
         self._view: Final = view
         self._own_files: Final = frozenset(() if view is None else view.layout.list_code_files())
         self._code: Final = f"{code}/"
@@ -99,7 +99,7 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
-            Wrapper(os.system, self._note_error, self._note_copied_variables),
+            Wrapper(os.system, self._note_error, lambda *_, **__: self._note_copier("subprocess")),
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
@@ -157,10 +157,8 @@ class Observer:
 
     def _list_withheld_reads(self) -> list[tuple[str, str]]:
         """Return the observations that may void a result. They are in every report, and no limit drops them."""
-        observations = [_encode_observation(Kind.VARIABLE, name) for name in sorted(self._missed)]
-        if self._has_copied_variables:
-            observations.append((Kind.ALL_VARIABLES, ""))
-        return observations
+        observations = [_encode_observation(Kind.WITHHELD, name) for name in sorted(self._missed)]
+        return observations + [_encode_observation(Kind.ALL_VARIABLES, name) for name in sorted(self._copiers)]
 
     def _add_package(self, kind: Kind, name: str) -> None:
         self._add(kind, name)
@@ -287,14 +285,14 @@ class Observer:
             self._add(Kind.PROGRAM, os.fsdecode(cmd))
 
     def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **_kwargs: Any) -> None:
-        self._note_copied_variables()
+        self._note_copier("subprocess")
         if not shell:
             shutil.which(args[0] if isinstance(args, list | tuple) else args)
 
     def _note_variable(self, variables: Any, key: str) -> None:
         name = os.fsdecode(key)
         is_withheld = name in WITHHELD_VARIABLES and os.fsencode(name) not in variables._data
-        if is_withheld and (WITHHELD_VARIABLES[name] or self._is_own(find_caller())):
+        if is_withheld and (WITHHELD_VARIABLES[name] or (self._is_in_call() and self._is_own(find_caller()))):
             self._missed.add(name)
         frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
         if frame is not None and self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration:
@@ -308,10 +306,14 @@ class Observer:
             for name in _list_capitalized(frame.f_code):
                 self._add(Kind.VARIABLE, name)
         if frame is not None and get_package(frame) != "swarm":
-            self._note_copied_variables()
+            self._note_copier(get_package(frame))
 
-    def _note_copied_variables(self, *_args: Any, **_kwargs: Any) -> None:
-        self._has_copied_variables |= any(WITHHELD_VARIABLES.values())
+    def _note_copier(self, package: str) -> None:
+        if WITHHELD_VARIABLES and (self._is_in_call() or any(WITHHELD_VARIABLES.values())):
+            self._copiers.add(package)
+
+    def _is_in_call(self) -> bool:
+        return self._view is None or not self._view.is_importing
 
     def _find_written(self) -> list[str]:
         """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
@@ -350,7 +352,7 @@ class Observer:
 
 def _encode_observation(kind: Kind, name: str) -> tuple[str, str]:
     text = name
-    if kind is Kind.VARIABLE and not name.endswith("*"):
+    if kind in (Kind.VARIABLE, Kind.WITHHELD) and not name.endswith("*"):
         text = stamp_variable(name, os.environ.get(name))
     return kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()
 

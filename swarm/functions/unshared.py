@@ -52,30 +52,36 @@ class UnsharedFiles:
         self._outputs.clear()
         return outputs
 
-    def has_outputs(self, started_ns: int, moved: Collection[tuple[int, int]]) -> bool:
-        """Return whether a call has left an output.
+    def begin_call(self) -> None:
+        """Note the outputs of earlier calls. If there are very many, they count as the next call's too."""
+        if len(self._stamps) <= _MAX_COMPARED:
+            self.note_outputs()
+
+    def has_outputs(self, moved: Collection[tuple[int, int]], *, returns_file: bool) -> bool:
+        """Return whether the call has left an output.
 
         Args:
-            started_ns: The time at which it started.
             moved: The size and modification time of each file that it deleted. A file that still has them was moved,
-                so it is an output even among temporary files.
+                so it is an output even in a cache or among temporary files.
+            returns_file: It returns a file, so a move among its temporary files was probably only a step.
         """
         changed = self._search(compares_all=True)
         if moved:
             for path, status in self._walk(with_scratch=True):
-                if (status.st_size, status.st_mtime_ns) in moved and status.st_ctime_ns >= started_ns:
-                    changed[path] = status.st_ctime_ns
+                is_step = returns_file and find_root(path, [self._temporary, tempfile.tempdir or self._temporary])
+                if (status.st_size, status.st_mtime_ns) in moved and not is_step:
+                    changed.add(path)
         self._outputs.update(changed)
-        return any(changed_ns >= started_ns for changed_ns in changed.values())
+        return bool(changed)
 
-    def _search(self, *, compares_all: bool) -> dict[str, int]:
-        """Return the time of each change since the last search."""
-        changed = {}
+    def _search(self, *, compares_all: bool) -> set[str]:
+        """Return the paths that have changed since the last search."""
+        changed = set()
         for path, status in self._walk(known=() if compares_all else self._stamps):
             stamp = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
             if self._stamps.get(path) != stamp:
                 self._stamps[path] = stamp
-                changed[path] = status.st_ctime_ns
+                changed.add(path)
         return changed
 
     def _walk(self, *, known: Collection[str] = (), with_scratch: bool = False) -> Iterator[tuple[str, os.stat_result]]:
@@ -87,7 +93,8 @@ class UnsharedFiles:
                 path = f"{directory}/{entry.name}"
                 if path in self._skipped or entry.name == "__pycache__":
                     continue
-                if not with_scratch and self._is_scratch(path, scratch):
+                is_setting = directory == self._layout.home and entry.name.startswith(".") and entry.is_file()
+                if not with_scratch and (is_setting or self._is_scratch(path, scratch)):
                     continue
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(path)

@@ -145,6 +145,7 @@ class View:
         """Record and undo the changes of a task's call. Those of an initializer, which has no index, also stay."""
         started_ns = time.time_ns() - _TICK_NS
         self._accesses = {}
+        self._unshared.begin_call()
         self._is_program_running = True
         try:
             yield
@@ -179,7 +180,7 @@ class View:
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
         try:
             changes = [change for path in sorted(paths) for change in self._describe(path)]
-            self._save(self._check_outputs(changes, started_ns), 0 if index is None else index + 1, started_ns)
+            self._save(self._check_outputs(changes), 0 if index is None else index + 1, started_ns)
         except BaseException:
             self._restore(paths)
             raise
@@ -189,21 +190,20 @@ class View:
         else:
             self._undo(change.entry for change in changes)
 
-    def _check_outputs(self, changes: Sequence[Stored], started_ns: int) -> Sequence[Stored]:
+    def _check_outputs(self, changes: Sequence[Stored]) -> Sequence[Stored]:
         """Say in a call's changes whether it has left outputs here, because its removals must then not be applied."""
         if not any(change.entry.is_removal or _is_replacement(change.entry) for change in changes):
             return changes
-        has_unshared = self._unshared.has_outputs(started_ns, self._identify_moved(changes))
+        returns_file = any(change.entry.action is Action.FILE and change.entry.size_bytes for change in changes)
+        has_unshared = self._unshared.has_outputs(self._identify_moved(changes), returns_file=returns_file)
         if self.layout.accepts_unshared:
             return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
         return _withhold_removals(changes) if has_unshared else changes
 
     def _identify_moved(self, changes: Sequence[Stored]) -> set[tuple[int, int]]:
-        """Return the size and time of each removed file, unless the call returns a file, which may be its result."""
+        """Return the size and time of each removed file."""
         moved = set()
         for entry in (change.entry for change in changes):
-            if entry.action is Action.FILE and entry.size_bytes:
-                return set()
             if entry.is_removal and (old := self._find_original(entry.path)) and old.entry.size_bytes:
                 moved.add((old.entry.size_bytes, old.entry.modified_ns))
         return moved

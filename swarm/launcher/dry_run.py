@@ -118,6 +118,7 @@ def _describe_variables(layout: Layout, named: Sequence[str], main: Module, proj
                 fates[name] = "is sent if the code of a call names it"
         lines = [f"{name} {fate}" for name, fate in sorted(fates.items())]
         yield _list(f"Environment variables, if the program loads {show_path(file)}:", lines)
+        yield "A value can still leave inside a global or an argument. The pool then names it."
 
 
 def _list(heading: str, lines: Sequence[str]) -> str:

@@ -9,9 +9,9 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import has_private_key
-from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_secrets
-from swarm.privacy.search import search_data
-from swarm.privacy.values import is_doubtful
+from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_secrets, list_settings
+from swarm.privacy.search import list_items, search_data
+from swarm.privacy.values import has_suspect_name, is_doubtful, may_be_secret
 
 __all__: list[str] = []
 
@@ -35,6 +35,14 @@ class SecretCheck:
         values = (os.environ[name].strip() for name in allowed if name in os.environ)
         self._allowed: Final = [os.fsencode(value) for value in values if len(value) >= MIN_SECRET_CHARS]
         self._known: Final = list_secrets()
+        #: The secrets, such as PINs, that are recognised only as the values of fields with their names.
+        self._fields: Final = [
+            one
+            for one in list_settings()
+            if has_suspect_name(one.name)
+            and may_be_secret(one.name, one.value)
+            and os.fsencode(one.value) not in self._known
+        ]
         #: The name of each secret variable by its value, and the names of the doubtful ones.
         self._variables: Final[dict[bytes, str]] = {}
         self._doubtful: Final[set[str]] = set()
@@ -64,12 +72,22 @@ class SecretCheck:
                 )
             findings.append(f"the value of {name}")
         findings += search_data(data, self._known)
+        findings += self._list_fields(data)
         if findings and _WHOLE_KEY.search(data) and has_private_key(data):
             raise ConfigurationError(
                 f"{subject} has a private key, so it was not sent",
                 hint="to let the workers' owners see it, read it from a variable, and name that with --env or env=",
             )
         return findings
+
+    def _list_fields(self, data: bytes) -> list[str]:
+        fields = [
+            one for one in self._fields if any(os.fsencode(name) in data for name in (one.name, one.name.lower()))
+        ]
+        items = {(str(key).lower(), str(value)) for key, value in list_items(data)} if fields else set()
+        return [
+            f"the value of {one.name} in {one.file.name}" for one in fields if (one.name.lower(), one.value) in items
+        ]
 
     def _remove_allowed(self, data: bytes) -> bytes:
         for value in self._allowed:

@@ -116,7 +116,7 @@ def _search_assignments(data: bytes) -> Iterator[str]:
         if not _is_secret_value(name, text, is_bare=bool(match["bare"])):
             continue
         if match["length"] and items is None:
-            items = _list_dictionary_values(data)
+            items = {value for _, value in list_items(data)}
         if not match["length"] or text in (items or ()):  # in a list of names, the next string is no value
             yield f"a value for {name}"
 
@@ -132,24 +132,24 @@ def _is_secret_value(name: str, value: str, *, is_bare: bool) -> bool:
     return is_likely_secret(name, value)
 
 
-def _list_dictionary_values(data: bytes) -> set[object]:
-    """Return the strings at the start of a pickle, apart from those that prove not to be values of a dictionary."""
-    values: set[object] = set()
+def list_items(data: bytes) -> set[tuple[object, object]]:
+    """Return the keys and values of the dictionaries at the start of a pickle. Only strings and numbers are known."""
+    items: set[tuple[object, object]] = set()
     stack: list[object] = []
     marks = []
-    with contextlib.suppress(ValueError, IndexError):  # the search may have blanked a part
+    with contextlib.suppress(ValueError, IndexError):  # it is no pickle, or the search has blanked a part
         for opcode, argument, _ in itertools.islice(pickletools.genops(data), _CHUNK_BYTES):
             if opcode.name == "MARK":
                 marks.append(len(stack))
-            elif opcode.name != "MEMOIZE":
+            elif opcode.name not in ("FRAME", "MEMOIZE"):
                 start = len(stack) - len(opcode.stack_before)
                 if pickletools.markobject in opcode.stack_before:
                     start = marks.pop() - opcode.stack_before.index(pickletools.markobject)
                 if opcode.name in ("SETITEM", "SETITEMS"):  # the dictionary precedes its keys and values
-                    values.update(stack[start + 2 :: 2])
-                scalar = argument if isinstance(argument, str) else None
+                    items.update(zip(stack[start + 1 :: 2], stack[start + 2 :: 2], strict=False))
+                scalar = argument if isinstance(argument, str) or "INT" in opcode.name else None
                 stack[start:] = [scalar] * len(opcode.stack_after)
-    return values.union(stack)
+    return items.union(itertools.pairwise(stack))  # these may belong to a dictionary that ends later
 
 
 def _read_name(data: bytes, match: re.Match[bytes]) -> str:

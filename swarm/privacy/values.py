@@ -59,22 +59,24 @@ def is_random(value: str) -> bool:
     return any(len(re.findall(r"\d+", run)) > 1 for run in _LONG_RUN.findall(value))
 
 
+def has_suspect_name(name: str) -> bool:
+    return any(pattern.search(name) for pattern in (_PASSWORD_NAME, _SUSPECT_NAME))
+
+
 def may_be_secret(name: str, value: str) -> bool:
     if value.lower() in ("", "0", "1", "false", "no", "true", "yes"):
         return False
-    return _SUSPECT_NAME.search(name) is not None or not is_plain(value)
+    return has_suspect_name(name) or not is_plain(value)
 
 
 def is_likely_secret(name: str, value: str) -> bool:
     """Return whether a name announces a secret, and its value fits. ``SORT_KEY=timestamp`` is none."""
-    if len(value) < _MIN_PASSWORD_CHARS or is_placeholder(value):
-        return False
-    if value.startswith(("/", "./", "~/", "http://", "https://")) and not is_random(value):
+    if len(value) < _MIN_PASSWORD_CHARS or is_placeholder(value) or _is_location(value):
         return False
     if _PASSWORD_NAME.search(name):
         return True
     if _SHORT_PASSWORD_NAME.search(name):
-        return not (value.isalpha() or _NUMBERS.fullmatch(value))
+        return "pw" in name.lower() or not (value.isalpha() or _NUMBERS.fullmatch(value))
     if _PUBLIC_NAME.search(name):
         return False
     if _TOKEN_NAME.search(name):
@@ -84,7 +86,9 @@ def is_likely_secret(name: str, value: str) -> bool:
 
 def is_doubtful(name: str, value: str) -> bool:
     """Return whether only an ambiguous name suggests that a variable is secret, as in ``SORT_KEY=timestamp``."""
-    if _PASSWORD_NAME.search(name) or _SUSPECT_NAME.search(name) or "SECRET" in name.upper():
+    if value.lower() in ("changeme", "password"):  # it protects nothing, and vocabularies have it
+        return True
+    if has_suspect_name(name) or "SECRET" in name.upper():
         return False
     if is_likely_secret(name, value) or ACCESS_TOKEN.search(value):
         return False
@@ -94,3 +98,9 @@ def is_doubtful(name: str, value: str) -> bool:
 def is_word(value: str) -> bool:
     """Return whether a value is an identifier without digits, or two words with a hyphen."""
     return re.fullmatch(r"[^\W\d]+([-.][^\W\d]+)?", value) is not None
+
+
+def _is_location(value: str) -> bool:
+    if value.startswith(("/", "./", "~/", "http://", "https://")):
+        return not is_random(value)
+    return "/" in value and is_plain(value)

@@ -100,27 +100,43 @@ class Variables:
             if os.fsencode(name) in data:
                 self._mentioned.add(name)
 
-    def find_missed(self, observations: Iterable[Observation]) -> str | None:
-        """Return a variable that a worker's process has looked for, and that it lacked because it was withheld."""
+    def find_missed(self, observations: Iterable[Observation], failure: str = "") -> str | None:
+        """Return a variable that a worker's process has needed, and that it lacked because it was withheld.
+
+        Args:
+            observations: Those of a task's report.
+            failure: The message with which the task has failed, if it has.
+        """
+        names = sorted(self.secret | self.private)
         for kind, observed in observations:
-            if kind in (Kind.VARIABLE, Kind.ALL_VARIABLES):
-                for name in sorted(self.secret | self.private):
+            if kind in (Kind.WITHHELD, Kind.VARIABLE, Kind.ALL_VARIABLES):
+                for name in names:
                     if self._is_missed(name, kind, observed):
                         return name
-        return None
+        return min((name for name in self.secret if name.upper() in list_words(failure)), default=None)
 
     def _is_missed(self, name: str, kind: str, observed: str) -> bool:
+        if kind == Kind.ALL_VARIABLES:
+            return name in self.withheld and self._may_select(name, copier=observed)
+        if kind == Kind.VARIABLE and name in self.secret:  # a module may only have read it on import
+            return False
         if observed == stamp_variable(name, None):  # it may have been sent since
             return True
         if name not in self.withheld:
             return False
-        if kind == Kind.ALL_VARIABLES:
-            # No lookup is seen in a copy or a subprocess. pydantic-settings joins a prefix and a field's name.
-            prefixes = (name[: underscore.end()].upper() for underscore in re.finditer("_", name))
-            return name in self._mentioned or (name in self.private and not self._words.isdisjoint(prefixes))
         if observed.endswith("*"):
             return name.startswith(observed[:-1])
         return observed.rpartition("=")[0] == name and observed != stamp_variable(name, self.values[name])
+
+    def _may_select(self, name: str, *, copier: str) -> bool:
+        """Return whether a variable was probably looked for in a copy of the environment, which is not observed."""
+        if name in self._mentioned:
+            return True
+        # pydantic's settings are named after their fields, or after a prefix and their fields.
+        prefixes = [name[: underscore.end()].upper() for underscore in re.finditer("_", name)]
+        if copier.startswith("pydantic"):
+            return not self._words.isdisjoint([name.upper(), *prefixes])
+        return name in self.private and not self._words.isdisjoint(prefixes)
 
 
 def _comes_from(settings: Iterable[Setting], name: str, value: str) -> bool:

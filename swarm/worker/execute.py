@@ -51,6 +51,7 @@ async def execute(
     clock: Callable[[], float],
     discard: Callable[[int], None] = lambda _: None,
     withdraw: Callable[[str], None] = lambda _: None,
+    find_objection: Callable[[TaskId], str | None] = lambda _: None,
 ) -> None:
     """Run one slot, executing grants one at a time until the channel closes.
 
@@ -65,11 +66,15 @@ async def execute(
         clock: the lease clock.
         discard: called with the fence of a stopped execution, to free its content.
         withdraw: called with a kind that this worker can no longer run.
+        find_objection: returns the reason to decline a task without running it, if there is one.
     """
     async with grants, nullcontext() if callable(take) else take:
         deliver = take if callable(take) else take.send
         async for grant in grants:
             if not begin(grant.fence, grant.task.id):
+                continue
+            if objection := find_objection(grant.task.id):
+                await deliver(Failure(grant=grant, reason=Reason.WORKER_DECLINED, detail=objection))
                 continue
             with working_on(grant.task.id, grant.fence):
                 result = await run_grant(grant, executors, tools, versions=versions, executions=executions, clock=clock)

@@ -74,7 +74,7 @@ from swarm.worker.statement import Statements
 from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
-from swarm.worker.traffic import take_within_cap
+from swarm.worker.traffic import find_oversized, take_within_cap
 from swarm.worker.triage import Triage
 from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
@@ -367,6 +367,7 @@ async def work(
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
         slot = partial(
             execute,
+            find_objection=partial(find_oversized, traffic),
             executors=means.executors,
             tools=tools_for(
                 means.fetch,

@@ -19,10 +19,11 @@ import attrs
 import msgspec
 import structlog
 import trio
+from cachetools import LRUCache
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.sizes import format_bytes
-from swarm.model import Reason
+from swarm.model import Reason, TaskId
 from swarm.net.byte_counts import ByteCounter
 from swarm.protocol.identity import write_private
 from swarm.web.capture import TaskDeclined
@@ -125,6 +126,8 @@ class Traffic:
     ) -> None:
         self._measure_unsent = measure_unsent
         self._uploading_bytes = 0
+        #: The size of each task's result that did not fit in the cap.
+        self.oversized: Final[LRUCache[TaskId, int]] = LRUCache(10_000)
         self._bytes_per_s = bytes_per_s or math.inf
         self._cap = cap
         self._reserved_bytes = min(max_body_bytes, MAX_BUFFERED_BYTES)
@@ -217,6 +220,17 @@ class Traffic:
         self._free_at = max(self._free_at, trio.current_time() - BURST_S) + size_bytes / self._bytes_per_s
 
 
+def find_oversized(traffic: Traffic | None, task: TaskId) -> str | None:
+    """Return why a task's result still would not fit. The root offers a declined task again if nobody else takes it."""
+    if traffic is not None and task in traffic.oversized:
+        try:
+            with traffic.reserve_upload(traffic.oversized[task]):
+                return None
+        except TaskDeclined as exc:
+            return exc.detail
+    return None
+
+
 async def take_within_cap(traffic: Traffic | None, take: Callable[[Result], Awaitable[None]], result: Result) -> None:
     """Pass a result on to ``take``. If its content does not fit in the cap, its task goes to another worker instead."""
     with contextlib.ExitStack() as reservation:
@@ -228,6 +242,7 @@ async def take_within_cap(traffic: Traffic | None, take: Callable[[Result], Awai
                 if exc.is_temporary:
                     result = Deferred(grant=result.grant, detail=exc.detail, retry_after_s=UPLOAD_WAIT_S)
                 else:
+                    traffic.oversized[result.grant.task.id] = size_bytes
                     result = Failure(
                         grant=result.grant, reason=Reason.WORKER_DECLINED, detail=exc.detail, ran_s=result.ran_s
                     )

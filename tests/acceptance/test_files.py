@@ -195,7 +195,9 @@ def test_a_source_stays_if_its_output_does_not_arrive(caller):
         "read": "mv $0 data/moved",
         "scratch": "cp $0 $TMPDIR/copy; rm $0",
         "step": "mv $0 $TMPDIR; gzip <$TMPDIR/step >results/step.gz",
+        "hidden": "mkdir -p .cache/done; mv $0 .cache/done; date >results/status",
         "cache": "for d in ~/.cache/numba ~/.config/matplotlib __pycache__; do mkdir -p $d; date >$d/x; done; rm $0",
+        "setting": "date >~/.wget-hsts; rm $0",
     }
     write_files(caller.home / "results", {name: name for name in commands})
     source = f"""
@@ -209,7 +211,7 @@ pool.apply(os.remove, ["data/a b.txt"])
     assert done.returncode == 0, done.stderr
     files = read_files(caller)
     kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
-    assert commands.keys() - kept == {"scratch", "step", "cache"}, done.stderr
+    assert commands.keys() - kept == {"scratch", "step", "cache", "setting"}, done.stderr
     assert "data/a b.txt" in files
     assert "data/moved" not in files
     assert (caller.home / "results/private").stat().st_mode & 0o777 == 0o700
@@ -218,3 +220,32 @@ pool.apply(os.remove, ["data/a b.txt"])
     for name in (*outputs, *(f"results/{name}" for name in kept)):
         assert f"  {name}" in listed
     assert not [word for word in ("numba", "matplotlib", "__pycache__", "copy") if word in listed]
+
+
+def test_only_the_calls_own_outputs_decide_on_its_deletions(caller):
+    """A new directory is renamed without a change to its files, and a quick call follows one with an output."""
+    source = """
+pool.apply(abs, [1])
+os.makedirs("results/batch")
+for name in ("batch/rows", "plain"):
+    print(name, file=open("results/" + name, "w"))
+steps = ["sleep 0.1; mkdir archive; mv results/batch archive", "date >log", "rm results/plain"]
+pool.map(os.system, steps, 3)
+"""
+    done = caller.run(SWARM, "python", "--files", "results", "-c", POOL + source)
+    files = read_files(caller)
+    assert (files["results/batch/rows"], "results/plain" in files) == (b"batch/rows\n", False), done.stderr
+
+
+def test_what_the_program_deletes_after_a_missing_output_is_kept(caller):
+    source = """
+import shutil
+os.remove("data/0/a/a")
+pool.apply(os.system, ["tar cf packed.tar data"])
+os.remove("data/größe.txt")
+shutil.rmtree("data/inbox")
+"""
+    messages = caller.run(SWARM, "python", "--read", "data", "-c", POOL + source).stderr
+    assert "had not arrived:\n  data/größe.txt\n  data/inbox/deep/c\n" in messages
+    kept = caller.home / messages.split()[-1].removeprefix("~/")
+    assert Path(f"{kept}/replaced{caller.home}/data/inbox/deep/c").read_text() == "mail"

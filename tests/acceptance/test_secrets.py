@@ -6,6 +6,7 @@ from tests.acceptance.harness import Scene
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
 from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = pytest.mark.xdist_group("secrets")  # so that the swarm is started only once
 
@@ -113,6 +114,39 @@ def test_with_a_label_such_a_call_fails_with_the_remedy(caller):
     assert (done.returncode, done.stdout) == (1, "")
     assert "use swarm python --env DB_PW" in done.stderr
     assert compare(caller, source, *options, "--env", "DB_PW")[1] == {"os.getenv"}
+
+
+def test_a_module_that_only_reads_a_token_on_import_still_runs_on_workers(caller):
+    write_files(caller.home, {"app/config.py": "import os\nTOKEN = os.getenv('API_TOKEN')\ndef f(): return 1"})
+    source = "import config\nprint(multiprocessing.Pool().apply(config.f))"
+    assert compare(caller, source, "--label", "sandbox:files")[1] == {"config.f"}
+
+
+def test_a_refused_argument_fails_only_its_own_call(caller):
+    source = """
+pool = multiprocessing.Pool()
+try:
+    pool.apply(len, [os.environ["API_TOKEN"]])
+except Exception as exc:
+    print(exc, file=sys.stderr)
+print(pool.apply(len, ["x"]))
+"""
+    assert "has the value of the secret variable API_TOKEN" in compare(caller, source)[0]
+
+
+def test_shutting_down_does_not_wait_for_a_submission_that_has_no_worker(caller):
+    source = """
+import concurrent.futures, os, sys, threading
+pool = concurrent.futures.ProcessPoolExecutor()
+threading.Thread(target=pool.submit, args=[int], daemon=True).start()
+input()
+pool.shutdown(wait=False, cancel_futures=True)
+os._exit(7)
+"""
+    process = caller.start(SWARM, "python", "--label", "nobody", "-c", source)
+    assert "Waiting for a worker" in process.stderr.readline()
+    process.communicate("\n", TEST_TIMEOUT_S)
+    assert process.returncode == 7
 
 
 def test_a_later_call_may_name_a_variable(caller):

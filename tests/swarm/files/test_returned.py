@@ -200,7 +200,7 @@ def test_deep_paths_count_with_their_directories(project):
 
 
 def test_a_file_in_the_way_is_a_conflict(project):
-    with pytest.raises(SwarmError, match="so has another call"):
+    with pytest.raises(SwarmError, match="that file has changed"):
         project.receive(pack(project.data / "0.txt", b"x"), pack(project.data / "a.txt/below", b"y"))
     assert (read_tree(project.top), project.list_kept()) == (project.before, [b"x", b"y"])
 
@@ -235,7 +235,7 @@ def test_a_file_that_stays_is_not_replaced_by_a_directory(project):
 
 def test_a_warning_of_an_older_worker_stops_its_later_deletions(project):
     report = encode_report(None, "", environment=EnvironmentReport("3.12", ((Kind.WRITTEN, "/archive/a.gz"),)))
-    result = SimpleNamespace(status=Status.FAILED, reason="executor_error", report=report)
+    result = SimpleNamespace(status=Status.FAILED, reason="executor_error", report=report, manifest=None)
     returned_files.receive_changes(None, result, build_layout([str(project.data)]))
     project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old"))
     assert (project.data / "a.txt").exists()
@@ -349,6 +349,13 @@ def test_the_limit_removes_only_what_calls_wrote(project):
             kept.keep_intermediate(f"/{name}", source)
     names = list(read_tree(Path(kept.directory).parent))
     assert [sum(section in name for name in names) for section in ("/replaced/", "/intermediate/")] == [9, 4]
+
+
+def test_the_limit_spares_the_files_of_a_running_program(project):
+    running = KeptFiles(max_bytes=1)
+    running.set_aside("/result", [b"the only copy"])
+    assert KeptFiles(max_bytes=1).directory
+    assert project.list_kept() == [b"the only copy"]
 
 
 def test_a_failed_copy_leaves_no_truncated_version(project):

@@ -1,7 +1,9 @@
 """The choice of the variables that leave."""
 
 import hashlib
+import pickle
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -83,6 +85,23 @@ def test_a_variable_goes_if_the_caller_or_the_code_names_it(load):
         "DB_PW": "hunter2"
     }
     assert variables.sent.keys() == {"ALERTS", "DB_PW"}
+
+
+def test_a_short_secret_is_named_as_a_field_of_a_settings_object(load):
+    load({"DOOR_PIN": "48151623", "BATCH": "64"})
+    settings = pickle.dumps(SimpleNamespace(door_pin=48151623, batch=64))
+    assert SecretCheck(()).check(settings, "settings") == ["the value of DOOR_PIN in .env"]
+    assert SecretCheck(()).check(pickle.dumps({"door_pin": None, "size": 48151623}), "other") == []
+
+
+def test_a_token_that_is_never_sent_voids_only_a_call_that_needs_it(load):
+    variables = load({"API_TOKEN": "planted-token-value"})
+    variables.add_words(list_words("api_token: str"))
+    on_import = [(Kind.VARIABLE, "API_TOKEN="), (Kind.ALL_VARIABLES, "ctypes")]
+    assert variables.find_missed(on_import, "ValueError: another cause") is None
+    assert variables.find_missed(on_import, "KeyError: 'API_TOKEN'") == "API_TOKEN"
+    assert variables.find_missed([(Kind.WITHHELD, "API_TOKEN=")]) == "API_TOKEN"
+    assert variables.find_missed([(Kind.ALL_VARIABLES, "pydantic_settings")]) == "API_TOKEN"
 
 
 def test_the_hashes_of_a_hidden_cache_are_no_secrets(load, monkeypatch):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -19,9 +21,11 @@ from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.web.capture import TaskDeclined
 from swarm.wire import ErrorBody, RequestOptions
 from swarm.wire.workers import Stall, TaskFilter
+from swarm.worker.execute import execute
 from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
+from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic
+from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic, find_oversized, take_within_cap
 from tests.sites import open_site, redirect, reply
 from tests.swarm.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import Harness
@@ -129,6 +133,26 @@ async def test_monthly_cap_stops_downloads_survives_a_crash_and_renews(tmp_path:
     assert open_cap().remaining_bytes <= 0
     now[0] += 62 * 86_400
     assert open_cap().remaining_bytes == 250_000
+
+
+async def test_a_task_whose_result_did_not_fit_is_declined_without_running_again(tmp_path: Path) -> None:
+    cap = MonthlyCap(1000, tmp_path / "traffic.json")
+    traffic = Traffic(bytes_per_s=None, cap=cap, max_body_bytes=1000, at_cap=lambda: None)
+    grant = SimpleNamespace(fence=1, task=SimpleNamespace(id="large"))
+    manifest = SimpleNamespace(new_content_refs=lambda: [SimpleNamespace(size_bytes=2000)])
+    results = []
+
+    async def take(result: Any) -> None:
+        results.append(result)
+
+    await take_within_cap(traffic, take, Executed(grant=grant, manifest=manifest, ran_s=60.0))
+    send, grants = trio.open_memory_channel(1)
+    with send:
+        send.send_nowait(grant)
+    unused = dict.fromkeys(("executors", "tools", "versions", "executions", "clock"))
+    await execute(grants, take, begin=lambda *_: True, find_objection=partial(find_oversized, traffic), **unused)
+    assert [(one.reason, one.ran_s) for one in results] == [("worker_declined", 60.0), ("worker_declined", 0.0)]
+    assert find_oversized(traffic, "another") is None
 
 
 async def test_worker_takes_no_tasks_outside_its_hours(tmp_path: Path, autojump_clock: MockClock) -> None:
