@@ -1,7 +1,20 @@
-"""The replacements for ``ProcessPoolExecutor``, ``multiprocessing.Pool`` and joblib's backend, on top of ``Pool``.
+"""``swarm python``, and the replacements for ``ProcessPoolExecutor``, ``multiprocessing.Pool`` and joblib's backend.
 
-``swarm python`` loads this package into a program's own environment, so it may need only the packages that
-``swarm.launcher.runtime`` lists.
+Each of these may import those below it. ``docs/architecture.md`` has a diagram.
+
+- ``launcher``: ``swarm python``, which replaces the program's pools and starts the broker.
+- ``executor``, ``process_pool`` and ``joblib_backend``: the three drop-ins.
+- ``core``: the pickling of a pool's calls.
+- ``replay``, ``scheduler`` and ``groups``: the reuse of results, the waiting calls, and their groups.
+- ``lanes``: the places where groups run, and the way of files, output and results to and from a job.
+- ``pickles``: the search for the globals that calls use.
+- ``guest``: the code that runs only in a child process.
+- ``encoding``: the forms of values, exceptions, logs and settings, for both sides.
+- ``resuming``: the journal, and the history of the shared files.
+- ``files``: the snapshot, and the application of changes. ``swarm.functions.view`` is the worker's side.
+
+``swarm python`` loads this package into a program's own environment, so all but its broker may need only the packages
+that ``swarm.dropin.launcher.runtime`` lists.
 """
 
 __all__: list[str] = []

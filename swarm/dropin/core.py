@@ -20,23 +20,23 @@ from cachetools import LRUCache
 from swarm.code.packing import ARGUMENT_READERS
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
-from swarm.dropin import runner
-from swarm.dropin.calls import Call, Context, Invocation, Receiver, Series
-from swarm.dropin.fingerprints import list_dependencies
-from swarm.dropin.job_lane import JobLane
-from swarm.dropin.local_fallback import FallbackLane, LocalJob
+from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.guest import runner
+from swarm.dropin.lanes.calls import Call, Context, Invocation, Receiver, Series
+from swarm.dropin.lanes.fallback import FallbackLane, LocalJob
+from swarm.dropin.lanes.fingerprints import list_dependencies
+from swarm.dropin.lanes.job import JobLane
+from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.lanes.recorder import Recorder, open_runs
+from swarm.dropin.lanes.shared_files import Sender, Version
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
-from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
-from swarm.dropin.places import OtherMachines, ThisMachine
+from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.replay import Replay
-from swarm.dropin.restrictions import NeedsThisMachine
-from swarm.dropin.resuming import Recorder, open_runs
 from swarm.dropin.scheduler import Scheduler
-from swarm.dropin.shared_files import Sender, Version
-from swarm.dropin.state import Layer, State
 from swarm.errors import ConfigurationError
-from swarm.files.tracking import LOCK, Tracker
 from swarm.functions.definitions import define_plain, name_module
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.executor import close_in_process

@@ -14,11 +14,11 @@ from concurrent.futures import Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
-from swarm.dropin.calls import FutureReceiver, Invocation, Receiver, Series
 from swarm.dropin.core import Core
+from swarm.dropin.guest.runner import is_child
+from swarm.dropin.lanes.calls import FutureReceiver, Invocation, Receiver, Series
 from swarm.dropin.options import parse_options
-from swarm.dropin.restrictions import NeedsThisMachine
-from swarm.dropin.runner import is_child
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.swarms import Processes
 
 __all__: list[str] = []

@@ -10,9 +10,9 @@ from typing import Final
 import attrs
 
 from swarm.content.call_values import MAX_VALUE_BYTES
-from swarm.dropin.calls import Call
-from swarm.dropin.lane import Group, Lane
-from swarm.dropin.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
+from swarm.dropin.lanes.base import Group, Lane
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
 
 __all__: list[str] = []
 

@@ -11,11 +11,11 @@ from typing import Any, Final
 import joblib
 from joblib.parallel import LokyBackend
 
-from swarm.dropin.calls import ChunkReceiver, Series, finish_future
 from swarm.dropin.core import Core, name_function
+from swarm.dropin.guest.runner import is_child
+from swarm.dropin.lanes.calls import ChunkReceiver, Series, finish_future
 from swarm.dropin.options import Options, parse_options
-from swarm.dropin.restrictions import NeedsThisMachine
-from swarm.dropin.runner import is_child
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import Processes
 

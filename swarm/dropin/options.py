@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
+from swarm.dropin.files.rules import check_overlap, check_paths
 from swarm.errors import ConfigurationError
-from swarm.files.rules import check_overlap, check_paths
 from swarm.jobs.job_options import JobOptions
 from swarm.model import Settle
 from swarm.wire import AcceptedBy

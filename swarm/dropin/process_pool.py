@@ -19,11 +19,11 @@ from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import SimpleNamespace
 from typing import Any, Final
 
-from swarm.dropin.calls import ChunkReceiver, Invocation, Receiver, Series
 from swarm.dropin.core import Core
+from swarm.dropin.guest.runner import is_child
+from swarm.dropin.lanes.calls import ChunkReceiver, Invocation, Receiver, Series
 from swarm.dropin.options import parse_options
-from swarm.dropin.restrictions import NeedsThisMachine
-from swarm.dropin.runner import is_child
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.swarms import Processes
 from swarm.process.platform import count_cores
 

@@ -12,20 +12,20 @@ from cachetools import LRUCache, TTLCache
 
 from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
-from swarm.dropin.calls import Call
-from swarm.dropin.job_lane import build_reader
+from swarm.dropin.files.tracking import LOCK
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.job import build_reader
+from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.lanes.recorder import Recorder, count_reused, explain
+from swarm.dropin.lanes.routes import Outcomes
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.places import OtherMachines, ThisMachine
-from swarm.dropin.resuming import Recorder, count_reused, explain
-from swarm.dropin.routes import Outcomes
+from swarm.dropin.resuming.records import TaskKey
+from swarm.dropin.resuming.runs import Attempt
 from swarm.dropin.scheduler import Scheduler
 from swarm.errors import ApiError
-from swarm.files.tracking import LOCK
 from swarm.formatting.ids import shorten_address
 from swarm.jobs.runner import Run
 from swarm.model import TERMINAL, JobId, Status, TaskId
-from swarm.resuming.records import TaskKey
-from swarm.resuming.runs import Attempt
 from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from typing import Final
 
-from swarm.dropin.calls import Call
 from swarm.dropin.groups import Pace, can_join, take_group
-from swarm.dropin.lane import Group, Lane, Outcome, Reader
+from swarm.dropin.lanes.base import Group, Lane, Outcome, Reader
+from swarm.dropin.lanes.calls import Call
 from swarm.pool.futures import contain_callback_errors
 
 __all__: list[str] = []

@@ -26,7 +26,7 @@ except (ImportError, AttributeError, TypeError):
     forget({"swarm", *shared})
     sys.path[:0] = path
     from swarm.functions.child import main
-    import swarm.dropin.runner
+    import swarm.dropin.guest.runner
     del sys.path[:count]
     forget(shared)
 main(lifeline, stop, path, argv)"""

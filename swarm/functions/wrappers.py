@@ -23,7 +23,7 @@ _INTERMEDIARIES: Final = frozenset(
 )
 #: These functions of theirs expect paths to be missing, or are observed as a whole.
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
-_OWN_MODULES: Final = (__name__, "swarm.functions.guest", "swarm.functions.observer", "swarm.resuming.witness")
+_OWN_MODULES: Final = (__name__, "swarm.functions.guest", "swarm.functions.observer", "swarm.dropin.guest.witness")
 #: What a callback may raise for unusual arguments. That must not change what the function does.
 _UNUSUAL: Final = (LookupError, OSError, TypeError, ValueError)
 

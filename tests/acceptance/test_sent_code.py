@@ -21,8 +21,8 @@ import swarm
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND, Call, Location, SentCode
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
-from swarm.dropin.logs import describe_logging
-from swarm.dropin.output import OutputRelay
+from swarm.dropin.encoding.logs import describe_logging
+from swarm.dropin.lanes.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask, Requires
@@ -549,7 +549,7 @@ def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tm
 
 PRINTER = """
 import ctypes, logging, os, random, sys, time
-from swarm.dropin.logs import forward_logging
+from swarm.dropin.encoding.logs import forward_logging
 
 def run(source):
     exec(source, globals())

@@ -55,7 +55,7 @@ def python(arguments: tuple[str, ...], local: bool, dry_run: bool, **options: An
     This replaces multiprocessing.Pool, ProcessPoolExecutor and joblib's processes, also inside libraries. It uses the
     python on PATH, whose environment need not have this project. Put these options before the script.
     """
-    from swarm.launcher.launch import launch_program
+    from swarm.dropin.launcher.launch import launch_program
 
     if not arguments:
         raise click.UsageError("name a script, or a module with -m")

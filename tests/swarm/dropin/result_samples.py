@@ -18,7 +18,7 @@ import numpy as np
 from scipy import sparse
 
 from swarm.content.serialization.codec import Codec, Encoding
-from swarm.dropin.results import pack_result, unpack_result
+from swarm.dropin.encoding.results import pack_result, unpack_result
 from swarm.errors import MalformedInput
 
 SPARE_BYTES = 300 * 10**6

@@ -7,7 +7,7 @@ import pytest
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report, encode_report
 from swarm.content.serialization.codec import Codec
-from swarm.dropin.errors import attach_copy, restore_exception
+from swarm.dropin.encoding.errors import attach_copy, restore_exception
 from swarm.functions.exceptions import Describer
 from swarm.model import Status
 from tests.swarm.dropin.result_samples import Color, OrderError, Point, pack, unpack

@@ -8,23 +8,15 @@ import sys
 import pytest
 
 from swarm.content.dropin_format import FORMAT, FUNCTIONS, add_format, check_format
-from swarm.dropin import runner
+from swarm.dropin.guest import runner
 from swarm.errors import ConfigurationError
 
 CALLS = pickle.dumps([(0, [], pickle.dumps(((), {})))])
-MOVED_MODULE = """
-from swarm.content.dropin_format import pin
-
-@pin
-def apply_options(name, options):
-    pass
-"""
 PICKLER = """
-import sys, moved, swarm.dropin.pickling
-from swarm._compat.importer import install_aliases
+import sys
+from swarm.dropin.encoding import library_options, pickling
 
-install_aliases({"swarm.dropin.library_options": "moved"}, {})
-sys.stdout.buffer.write(swarm.dropin.pickling.dumps(moved.apply_options))
+sys.stdout.buffer.write(pickling.dumps(library_options.apply_options))
 """
 
 
@@ -55,7 +47,7 @@ def test_listed_function_is_pickled_under_its_listed_name(path):
 
 
 def test_moved_function_is_pickled_as_before(tmp_path):
-    (tmp_path / "moved.py").write_text(MOVED_MODULE)
+    """A new process has not imported the alias."""
     moved = subprocess.check_output([sys.executable, "-c", PICKLER], cwd=tmp_path)
     original = pkgutil.resolve_name("swarm.dropin.library_options:apply_options")
     assert moved == pickle.dumps(original, pickle.HIGHEST_PROTOCOL)

@@ -14,7 +14,7 @@ from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 from sklearn.svm import SVC
 
-from swarm.dropin.results import pack_result
+from swarm.dropin.encoding.results import pack_result
 from swarm.errors import MalformedInput, UnsupportedValue
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.dropin import result_samples

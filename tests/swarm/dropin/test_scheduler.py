@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.api.results import Result
-from swarm.dropin.calls import Call, Context, FutureReceiver
-from swarm.dropin.job_lane import JobLane
-from swarm.dropin.lane import Lane, Outcome
-from swarm.dropin.routes import LocalPickledRoute
+from swarm.dropin.lanes.base import Lane, Outcome
+from swarm.dropin.lanes.calls import Call, Context, FutureReceiver
+from swarm.dropin.lanes.job import JobLane
+from swarm.dropin.lanes.routes import LocalPickledRoute
 from swarm.dropin.scheduler import Scheduler
 from swarm.functions.definitions import define_plain
 from swarm.model import Reason, Status

@@ -7,10 +7,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.launcher.budget import Budget
 from swarm.dropin.options import parse_options
-from swarm.dropin.places import OtherMachines
 from swarm.errors import ApiError, ConfigurationError
-from swarm.launcher.budget import Budget
 from swarm.pool.swarms import Processes
 from swarm.privacy.variables import list_variables
 from swarm.wire.workers import KindSupport
@@ -19,7 +19,10 @@ from tests.patience import TEST_TIMEOUT_S
 
 SENDER = """
 import pickle, subprocess, sys
-from swarm.dropin import restrictions, runner, settings, state
+from swarm.dropin.pickles import restrictions
+from swarm.dropin.guest import runner
+from swarm.dropin.encoding import settings
+from swarm.dropin.pickles import state
 
 class Sender:
     def __init__(self):

@@ -12,7 +12,7 @@ import pathlib, sys, threading
 from swarm.api.results import Result
 from swarm.content.call_reports import decode_report, encode_report
 from swarm.content.serialization.codec import Codec
-from swarm.dropin.errors import restore_exception
+from swarm.dropin.encoding.errors import restore_exception
 from swarm.functions.exceptions import Describer
 from swarm.model import Reason, Status
 from swarm.pool.exceptions import ErrorBuilder

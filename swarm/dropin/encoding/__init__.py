@@ -1,0 +1,3 @@
+"""The forms in which values travel between the caller and its children. Each module has both directions."""
+
+__all__: list[str] = []

@@ -1,0 +1,409 @@
+"""The application of one call's changes to the caller's files.
+
+A change names the version that its call saw, so conflicts are found by comparing that with the disk. Everything is
+checked and staged before the first file changes. If one of the call's outputs does not arrive, it removes nothing,
+because that output may be where a file was moved.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import itertools
+import os
+import stat
+import tempfile
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from swarm.content.file_archive import (
+    MAX_CHANGES,
+    Action,
+    Entry,
+    Stored,
+    digest_pieces,
+    digest_tail,
+    find_entry,
+    read_file,
+)
+from swarm.content.layout import Layout, find_root
+from swarm.dropin.files.attributes import set_attributes
+from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.returned_paths import EXECUTABLE, READ_ONLY, check_returned, is_program, is_read_only
+from swarm.dropin.files.writing import STAGING_PREFIX, Conflict, Transaction, delete_directory, digest_file, stage
+from swarm.errors import MalformedInput
+from swarm.formatting.file_names import fold
+from swarm.formatting.secrets import has_private_key
+from swarm.privacy.names import KEY
+
+__all__: list[str] = []
+
+_WITH_CONTENT: Final = (Action.FILE, Action.APPEND)
+_START_BYTES: Final = 4096
+_HEADERS: Final = (
+    "{} may have repeated headers, because several calls found it empty.\nWrite its header before you submit them."
+)
+_REPEATED: Final = (
+    "Several calls made the same change to {}, without seeing each other's.\n"
+    "If they count, lock or claim work through that file, the result is wrong."
+)
+_OPEN: Final = "A call replaced {}, which the program has open.\nOpen it again, or you will use the old version."
+_ACCESS: Final = "A call replaced {}, whose group or ACL could not be kept.\nCheck who can read it."
+
+
+class Written(NamedTuple):
+    """A version that calls wrote. The digest is unknown after an append."""
+
+    stamp: Entry
+    digest: bytes | None
+
+
+class _Staged(NamedTuple):
+    source: str
+    path: str
+    #: It is None for an append in place.
+    digest: bytes | None
+    is_new: bool = False
+
+
+class Changes:
+    """The changes of one call.
+
+    Args:
+        written: The versions that the program's calls have written. ``apply`` adds to it.
+        has_unshared: The call has left outputs on its worker.
+
+    Attributes:
+        allowed: Those that will be applied.
+        refused: The reason for each path that a worker may not change.
+        not_deleted: The files that stay, because an output does not arrive.
+        replaced: The files whose replaced or deleted versions no call had written.
+        doubts: A path for each warning that applies.
+
+    Raises:
+        MalformedInput: No honest worker returns these changes.
+    """
+
+    def __init__(
+        self,
+        changes: Sequence[Stored],
+        layout: Layout,
+        kept: KeptFiles,
+        written: dict[str, Written],
+        *,
+        has_unshared: bool = False,
+    ) -> None:
+        self.refused: Final[dict[str, str]] = {}
+        self.not_deleted: Final[list[str]] = []
+        self.replaced: Final[list[str]] = []
+        self.doubts: Final[dict[str, str]] = {}
+        self._layout: Final = layout
+        self._kept: Final = kept
+        self._written: Final = written
+        self._all: Final = changes
+        #: The digest of each file when it was checked. It must be the same when the file is replaced.
+        self._digest_present: Final = functools.cache(digest_file)
+        #: The former path of each file that the call has moved.
+        self._sources: Final[dict[str, str]] = {}
+        if len({(one.entry.raw_path, one.entry.action is Action.DELETE) for one in changes}) < len(changes):
+            raise MalformedInput("a path is repeated")
+        for change in changes:
+            if reason := self._check_allowed(change):
+                self.refused[change.entry.path] = reason
+        self._is_incomplete: Final = has_unshared or any(map(self._is_refused_output, changes))
+        if self._is_incomplete:
+            changes = self._withhold_removals()
+        self.allowed: Final = [change for change in changes if change.entry.path not in self.refused]
+        self._deleted: Final = {one.entry.path for one in self.allowed if one.entry.action is Action.DELETE}
+
+    def check(self) -> None:
+        """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
+        for change in self.allowed:
+            if change.entry.action is not Action.APPEND:
+                self._digest_present(change.entry.path)  # a file that appears later must not pass for the checked one
+            if self._has_conflict(change):
+                self._set_aside(self._all)
+                raise Conflict(change.entry.path)
+
+    def apply(self, needed: Sequence[Stored]) -> None:
+        """Apply some of the allowed changes, and set the refused ones aside.
+
+        Raises:
+            Conflict: A file has changed meanwhile. All of the changes are set aside.
+            OSError: Nothing has changed either.
+        """
+        self._set_aside([change for change in self._all if change.entry.path in self.refused])
+        with contextlib.ExitStack() as cleanup:
+            from_calls = {one.entry.path for one in needed if self._is_from_call(one.entry.path)}
+            staged = [self._stage(one, cleanup) for one in needed if one.entry.action in _WITH_CONTENT]
+            try:
+                with Transaction(self._kept.keep_replaced) as transaction:
+                    directories = self._commit(staged, transaction)
+                    self._keep_displaced(staged, transaction)
+            except Conflict:
+                self._set_aside([change for change in self._all if change.entry.path not in self.refused])
+                raise
+        for path in sorted(directories, reverse=True):
+            if not delete_directory(path):
+                self.refused[path] = "it was deleted, but has files that the call did not see or may not delete"
+        self._record_written(staged, from_calls)
+
+    def _record_written(self, files: Sequence[_Staged], from_calls: Container[str]) -> None:
+        """Remember the new versions. An append counts only if calls have written all of its file."""
+        for path in self._deleted:
+            self._written.pop(path, None)
+        for file in files:
+            if (file.digest is not None or file.path in from_calls) and (present := find_entry(file.path)):
+                self._written[file.path] = Written(present.entry, file.digest)
+
+    def _check_allowed(self, change: Stored) -> str | None:
+        path = change.entry.path
+        if (root := find_root(path, self._layout.shared)) is None:
+            raise MalformedInput(f"{path!r:.200} is not shared")
+        is_parent = any(find_root(named, [path]) for named in self._layout.writable)
+        if is_read_only(path, self._layout) and not (is_parent and change.entry.action is Action.DIRECTORY):
+            return READ_ONLY
+        reason = check_returned(path, root, is_from_call=self._is_from_call(path))
+        if (
+            reason == EXECUTABLE
+            and change.entry.action is Action.FILE
+            and digest_file(path) == digest_pieces(change.read())
+        ):
+            reason = check_returned(path, root, is_from_call=True)  # a repeated or reused call has written it again
+        return reason or _check_kind(change)
+
+    def _is_from_call(self, path: str) -> bool:
+        present = find_entry(path) if path in self._written else None
+        return present is not None and present.entry == self._written[path].stamp
+
+    def _is_refused_output(self, change: Stored) -> bool:
+        entry = change.entry
+        if entry.path not in self.refused or entry.action in (Action.DELETE, Action.DIRECTORY):
+            return False
+        root = str(find_root(entry.path, self._layout.shared))
+        is_cached = any(self._layout.is_cache(path) for path in _list_lineage(entry.path) if len(path) > len(root))
+        return not is_cached or digest_pieces(change.read()) in self._removed_files
+
+    @functools.cached_property
+    def _removed_files(self) -> dict[bytes, dict[str, str]]:
+        """The paths of the files that the call has removed, by their digests and names."""
+        files: dict[bytes, dict[str, str]] = {}
+        for entry in (change.entry for change in self._all):
+            if entry.is_removal and entry.old_digest is not None:
+                files.setdefault(entry.old_digest, {})[os.path.basename(entry.path)] = entry.path
+        return files
+
+    def _withhold_removals(self) -> list[Stored]:
+        """Return the other changes, and refuse those that need the place of something that now stays."""
+        staying = {one.entry.path for one in self._all if one.entry.is_removal and os.path.lexists(one.entry.path)}
+        self.not_deleted.extend(filter(os.path.isfile, staying - self.refused.keys()))
+        others = [change for change in self._all if not change.entry.is_removal]
+        for change in others:
+            if not staying.isdisjoint(_list_lineage(change.entry.path)):
+                self.refused.setdefault(change.entry.path, "a file or directory that was not deleted is in its way")
+        return others
+
+    def _commit(self, files: Sequence[_Staged], transaction: Transaction) -> list[str]:
+        """Make the changes, and return the directories that remain to be deleted.
+
+        The program may be killed at any step, so whatever adds data comes before whatever removes some. The exception
+        is a deleted path that is in the way.
+        """
+        reused = {fold(one.entry.path) for one in self.allowed if one.entry.action is not Action.DELETE}
+        early = {path for path in self._deleted if not reused.isdisjoint(_list_lineage(fold(path)))}
+        for path in sorted(early, reverse=True):
+            if os.path.isdir(path):
+                transaction.delete_directory(path)
+            else:
+                parent = next(one for one in _list_lineage(path) if one not in early)
+                transaction.delete(path, self._digest_present(path), parent)
+        self._create_directories(transaction)
+        self._write_files(files, transaction)
+        directories = []
+        for path in sorted(self._deleted - early):
+            if os.path.isdir(path):
+                directories.append(path)
+            else:
+                transaction.delete(path, self._digest_present(path), os.path.dirname(path))
+        return directories
+
+    def _create_directories(self, transaction: Transaction) -> None:
+        entries = {one.entry.path: one.entry for one in self.allowed if one.entry.action is Action.DIRECTORY}
+        originals: dict[str, str] = {}
+        for path, source in self._sources.items():
+            originals.update(zip(_list_lineage(path), _list_lineage(source), strict=False))
+        for path, entry in sorted(entries.items()):
+            original = originals.get(path)
+            if original not in self._deleted or not os.path.isdir(original):
+                original = None
+            if transaction.create_directory(path):
+                set_attributes(path, entry, original)
+
+    def _write_files(self, files: Sequence[_Staged], transaction: Transaction) -> None:
+        replacements = []
+        for file in files:
+            if file.digest is None:
+                transaction.append(file.source, file.path)
+            elif file.is_new:
+                transaction.create_directory(os.path.dirname(file.path))
+                transaction.create(file.source, file.path, file.digest)
+            else:
+                replacements.append((file.source, file.path, file.digest))
+        for source, path, digest in replacements:
+            transaction.replace(source, path, digest, self._digest_present(path))
+
+    def _keep_displaced(self, files: Sequence[_Staged], transaction: Transaction) -> None:
+        new_digests = {file.path: file.digest for file in files}
+        for path, hidden, digest in transaction.displaced:
+            if digest == new_digests.get(path):
+                continue
+            is_from_call = path in self._written and self._written[path].digest == digest
+            if is_from_call and not self._is_incomplete:
+                self._kept.keep_intermediate(path, hidden)
+            else:
+                self._kept.keep_replaced(path, hidden)
+            if not is_from_call:
+                self.replaced.append(path)
+
+    def _find_present(self, entry: Entry) -> Stored | None:
+        if entry.action is not Action.DELETE and entry.path in self._deleted:
+            return None
+        return find_entry(entry.path)
+
+    def _has_conflict(self, change: Stored) -> bool:
+        entry = change.entry
+        present = self._find_present(entry)
+        if present is None and entry.action is Action.DELETE:
+            self._note_repetition(entry, is_harmless=entry.old_digest is None)
+            return False
+        if present is None:
+            parent = next(filter(os.path.lexists, _list_lineage(entry.path)), "/")
+            return entry.old_digest is not None or not (os.path.isdir(parent) or parent in self._deleted)
+        if present.entry.action is Action.DIRECTORY:
+            return entry.action in _WITH_CONTENT or entry.old_digest is not None
+        if entry.action is Action.APPEND:
+            return not entry.is_certain and not self._can_continue(change, present.entry.size_bytes)
+        digest = self._digest_present(entry.path)
+        if digest == entry.old_digest:
+            return False
+        if entry.action is not Action.FILE or entry.was_read or digest != digest_pieces(change.read()):
+            return True
+        self._note_repetition(entry, is_harmless=entry.is_certain or os.path.basename(entry.path).startswith("."))
+        return False
+
+    def _can_continue(self, change: Stored, size_bytes: int) -> bool:
+        """Check a change that only looks like an append."""
+        entry = change.entry
+        end = entry.old_size_bytes
+        if size_bytes >= end + entry.size_bytes:
+            following = digest_pieces(read_file(entry.path, end, entry.size_bytes))
+            self._note_repetition(entry, is_harmless=following != digest_pieces(change.read()))
+        return size_bytes >= end and digest_tail(entry.path, end) == entry.old_digest
+
+    def _note_repetition(self, entry: Entry, *, is_harmless: bool) -> None:
+        if not is_harmless:
+            self.doubts[_REPEATED] = entry.path
+
+    def _stage(self, change: Stored, cleanup: contextlib.ExitStack) -> _Staged:
+        path = change.entry.path
+        present = self._find_present(change.entry)
+        content = change.read()
+        if present is not None and change.entry.action is Action.APPEND:
+            header, _, rows = next(change.read(), b"").partition(b"\n")
+            if not change.entry.old_size_bytes and header and rows and _read_start(present).startswith(header + b"\n"):
+                self.doubts[_HEADERS] = path
+            if os.stat(path).st_nlink == 1:  # another name may be outside the shared paths
+                return _Staged(stage(path, content, cleanup, is_private=True), path, None)
+            self._digest_present(path)
+            content = itertools.chain(present.read(), content)
+        if present is not None and os.stat(path)[1:3] in self._open_files:
+            self.doubts[_OPEN] = path
+        original = path if present is not None else self._find_source(change)
+        digest = hashlib.sha256()
+        staged = stage(path, _add_to_digest(content, digest.update), cleanup, is_private=original is not None)
+        if not set_attributes(staged, change.entry, original):
+            self.doubts[_ACCESS] = path
+        return _Staged(staged, path, digest.digest(), is_new=present is None)
+
+    def _find_source(self, change: Stored) -> str | None:
+        """Return the former path of a new file, if the call has moved it."""
+        if not self._removed_files or not change.entry.size_bytes:
+            return None
+        sources = self._removed_files.get(digest_pieces(change.read()), {})
+        source = sources.get(os.path.basename(change.entry.path)) or min(sources.values(), default=None)
+        if source is None or source in self.refused or not os.path.isfile(source):
+            return None
+        self._sources[change.entry.path] = source
+        return source
+
+    @functools.cached_property
+    def _open_files(self) -> set[tuple[float, ...]]:
+        """The inodes and devices of the files that this program has open."""
+        files: set[tuple[float, ...]] = set()
+        for name in os.listdir("/dev/fd"):
+            with contextlib.suppress(OSError):
+                files.add(os.fstat(int(name))[1:3])
+        return files
+
+    def _set_aside(self, changes: Sequence[Stored]) -> None:
+        for change in changes:
+            if change.entry.action in _WITH_CONTENT:
+                self._kept.set_aside(change.entry.path, change.read())
+
+
+def check_count(changes: Iterable[Stored]) -> None:
+    """Raise ``MalformedInput`` if a task's changes could create too many directories."""
+    parents: set[str] = set()
+    for change in changes:
+        parents.update(
+            itertools.takewhile(lambda one: one not in parents, _list_lineage(os.path.dirname(change.entry.path)))
+        )
+        if len(parents) > MAX_CHANGES:
+            raise MalformedInput(f"there are more than {MAX_CHANGES:,} directories")
+
+
+def _list_lineage(path: str) -> Iterator[str]:
+    """Yield a path and its parents."""
+    while path:
+        yield path
+        path = path.rpartition("/")[0]
+
+
+def _check_kind(change: Stored) -> str | None:
+    """Check a file's old and new versions."""
+    for version in filter(None, (change, find_entry(change.entry.path))):
+        entry = version.entry
+        if entry.action is Action.UNSUPPORTED:
+            return "it is a link or a special file"
+        if entry.action in _WITH_CONTENT and is_program(_read_start(version)):
+            return EXECUTABLE
+        if version is not change and entry.action is Action.FILE and has_private_key(_read_start(version)):
+            return KEY
+        if entry.action in _WITH_CONTENT and _is_marked_executable(entry):
+            return EXECUTABLE
+    return None
+
+
+def _is_marked_executable(entry: Entry) -> bool:
+    """Return whether a file has no suffix and the executable bit, on a disk that does not always set that bit."""
+    if not entry.mode & stat.S_IXUSR or Path(entry.path).suffix:
+        return False
+    directory = next(filter(Path.is_dir, Path(entry.path).parents))
+    with contextlib.suppress(OSError), tempfile.TemporaryFile(prefix=STAGING_PREFIX, dir=directory) as probe:
+        return not os.fstat(probe.fileno()).st_mode & stat.S_IXUSR
+    return True
+
+
+def _read_start(stored: Stored) -> bytes:
+    entry = replace(stored.entry, size_bytes=min(stored.entry.size_bytes, _START_BYTES))
+    return b"".join(stored._replace(entry=entry).read())
+
+
+def _add_to_digest(pieces: Iterable[bytes], update: Callable[[bytes], None]) -> Iterator[bytes]:
+    for piece in pieces:
+        update(piece)
+        yield piece

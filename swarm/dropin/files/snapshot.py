@@ -1,0 +1,211 @@
+"""The upload of all shared files as one input.
+
+The archive is cut into *runs* of files, at places that depend only on their paths and sizes, and each run has its own
+blocks. A changed file therefore changes few blocks. The CIDs of each run are cached under its files' stamps, so a file
+is read only if its run has changed, or the root lacks its block.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import marshal
+import os
+import time
+import zlib
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from swarm.code.indexes import get_cache_file, write_cache_file
+from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
+from swarm.content.file_archive import read_file
+from swarm.content.manifest import ContentRef
+from swarm.content.trees import MAX_INPUT_BYTES
+from swarm.dropin.files.listing import DIRECTORY, Stamp
+from swarm.errors import ConfigurationError
+from swarm.formatting.sizes import format_bytes
+from swarm.model import Cid, JobId
+from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+#: The average size of a run. It doubles until there are no more than ``_MAX_RUNS``, because each block has a cost.
+_MIN_RUN_BYTES: Final = 32 * 1024
+_MAX_RUNS: Final = 2000
+_HEADER_BYTES: Final = 100
+#: A request may have 4 MiB.
+_REQUEST_BYTES: Final = 2 * LEAF_BYTES
+#: A file could change again within the resolution of its times, which is coarse if they are whole seconds.
+_FINE_TICK_NS: Final = 20_000_000
+_COARSE_TICK_NS: Final = 2_000_000_000
+
+_Run = list[tuple[str, Stamp]]
+#: Gets an activity, the bytes that are done, and their total.
+Report = Callable[[str, int, int], None]
+
+
+class _Blocks(msgspec.Struct, array_like=True):
+    """A run's leaves with their sizes, and the decision on each file that needs a notice, by its index."""
+
+    leaves: list[tuple[Cid, int]]
+    decisions: dict[int, Decision]
+
+
+class Snapshot:
+    """The archive of a listing. It is never stored.
+
+    Attributes:
+        decisions: Those on the files that stay behind because of their content, or that need a warning.
+
+    Raises:
+        ConfigurationError: The files are too large.
+        OSError: One has changed since it was listed.
+    """
+
+    def __init__(self, roots: Sequence[str], stamps: Mapping[str, Stamp], report: Report) -> None:
+        total_bytes = sum(stamp.size_bytes for stamp in stamps.values())
+        check_size(total_bytes)
+        self.decisions: Final[dict[str, Decision]] = {}
+        self._runs: Final[list[tuple[_Run, _Blocks]]] = []
+        file = get_cache_file("snapshots", list(roots))
+        cached = _read_cache(file)
+        current = {}
+        done_bytes = 0
+        known = list_secrets()
+        for run in _cut(stamps, total_bytes):
+            key = _digest_run(run, known)
+            is_cacheable = key in cached or all(is_settled(stamp) for _, stamp in run)
+            blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
+            if is_cacheable:
+                current[key] = blocks
+            self._runs.append((run, blocks))
+            self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
+            done_bytes += sum(size_bytes for _, size_bytes in blocks.leaves)
+            report("Reading", done_bytes, total_bytes)
+        check_size(done_bytes)
+        if current != cached:
+            write_cache_file(file, current)
+
+    def upload(self, client: Client, job: JobId, report: Report) -> ContentRef:
+        """Send the blocks that the root lacks."""
+        leaves = [Link(*leaf) for _, blocks in self._runs for leaf in blocks.leaves]
+        if not leaves:
+            return client.upload_input(job, b"")
+        root, nodes = link_leaves(leaves)
+        sizes = {leaf.cid: leaf.size_bytes for leaf in leaves}
+        missing = set(client._reuse_blocks(job, root, sizes))
+        total_bytes = sum(sizes[cid] for cid in missing)
+        batch: list[tuple[Cid, bytes]] = []
+        sent_bytes = 0
+        done_bytes = 0
+        for cid, block in self._read_missing(missing):
+            batch.append((cid, block))
+            done_bytes += len(block)
+            if done_bytes - sent_bytes > _REQUEST_BYTES:
+                client._upload_blocks(job, root, batch)
+                batch = []
+                sent_bytes = done_bytes
+                report("Sending", done_bytes, total_bytes)
+        if batch or nodes:
+            client._upload_blocks(job, root, batch + nodes)
+        return ContentRef(root, sum(leaf.size_bytes for leaf in leaves))
+
+    def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
+        for run, blocks in self._runs:
+            if missing.isdisjoint(cid for cid, _ in blocks.leaves):
+                continue
+            for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
+                if cid in missing:
+                    if raw_cid(leaf) != cid:
+                        raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
+                    missing.remove(cid)
+                    yield cid, leaf
+
+
+def check_size(size_bytes: int) -> None:
+    if size_bytes > MAX_INPUT_BYTES:
+        raise ConfigurationError(
+            f"the shared files take {format_bytes(size_bytes)}, and the limit is {format_bytes(MAX_INPUT_BYTES)}",
+            hint="name only what calls need, or ask the workers' owners to --grant a copy of the data",
+        )
+
+
+def decide_files(
+    stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]
+) -> dict[str, Decision]:
+    """Return the decision on each listed file that stays behind, or that needs a warning."""
+    decisions = {}
+    for path, stamp in stamps.items():
+        if stamp is DIRECTORY:
+            continue
+        try:
+            decision = decide_file(Path(path), known, is_named=path in roots)
+        except PermissionError as exc:
+            decision = Decision(False, f"it cannot be read ({exc.strerror})")
+        if decision.reason is not None:
+            decisions[path] = decision
+    return decisions
+
+
+def is_settled(stamp: Stamp) -> bool:
+    """Return whether the next change of a file is sure to change its stamp."""
+    return time.time_ns() - stamp.changed_ns > (_FINE_TICK_NS if stamp.changed_ns % 10**7 else _COARSE_TICK_NS)
+
+
+def _cut(stamps: Mapping[str, Stamp], total_bytes: int) -> Iterator[_Run]:
+    run_bytes = _MIN_RUN_BYTES
+    while run_bytes < LEAF_BYTES and run_bytes * _MAX_RUNS < total_bytes + len(stamps) * _HEADER_BYTES:
+        run_bytes *= 2
+    run: _Run = []
+    for path, stamp in sorted(stamps.items()):
+        if run and stamp.size_bytes >= run_bytes:
+            yield run
+            run = []
+        run.append((path, stamp))
+        if zlib.crc32(os.fsencode(path)) % run_bytes < stamp.size_bytes + _HEADER_BYTES:
+            yield run
+            run = []
+    if run:
+        yield run
+
+
+def _digest_run(run: _Run, known: Mapping[bytes, str]) -> str:
+    """Return a run's key in the cache. A small file is searched again if the known secrets have changed."""
+    is_searched = any(0 < stamp.size_bytes <= MAX_TEXT_BYTES for _, stamp in run)
+    secrets = sorted(known) if is_searched else []
+    return hashlib.sha256(marshal.dumps([secrets, *((path, *stamp) for path, stamp in run)], 2)).hexdigest()
+
+
+def _read_blocks(run: _Run, decisions: Mapping[str, Decision]) -> _Blocks:
+    by_index = {index: decisions[path] for index, (path, _) in enumerate(run) if path in decisions}
+    return _Blocks([(raw_cid(leaf), len(leaf)) for leaf in _read_leaves(run, by_index)], by_index)
+
+
+def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes]:
+    """Yield a run's part of the archive. A large file keeps its leaves if only its name or time changes."""
+    leaf = bytearray()
+    for index, (path, stamp) in enumerate(run):
+        if index in decisions and not decisions[index].is_sent:
+            continue
+        content = read_file(path, 0, stamp.size_bytes) if stamp.size_bytes else ()
+        for piece in itertools.chain([stamp.build_entry(path).encode()], content):
+            if len(leaf) + len(piece) > LEAF_BYTES:
+                yield bytes(leaf)
+                leaf.clear()
+            leaf += piece
+    if leaf:
+        yield bytes(leaf)
+
+
+def _read_cache(file: Path) -> dict[str, _Blocks]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=dict[str, _Blocks])
+    except (OSError, msgspec.DecodeError):
+        return {}

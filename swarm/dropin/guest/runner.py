@@ -1,0 +1,331 @@
+"""The function that a worker's child runs for each group of a drop-in's calls, and the steps of a layer."""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import functools
+import importlib
+import io
+import logging
+import multiprocessing
+import os
+import pickle
+import pkgutil
+import random
+import sys
+import time
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
+from types import CodeType, ModuleType, SimpleNamespace
+from typing import Any, BinaryIO, Final
+
+from swarm.content.dropin_format import ERROR, check_format, pin
+from swarm.content.serialization.files import File
+from swarm.content.transcripts import LOG_VARIABLE
+from swarm.dropin.encoding.errors import attach_copy, describe_error
+from swarm.dropin.encoding.logs import forward_logging
+from swarm.dropin.encoding.pickling import MAIN, dumps
+from swarm.dropin.encoding.results import pack_result
+from swarm.dropin.encoding.settings import apply_settings, apply_warning_filters
+from swarm.dropin.guest.witness import get_witness
+from swarm.errors import ConfigurationError
+from swarm.functions.guest import get_view
+from swarm.process.platform import open_write_counter
+
+__all__: list[str] = []
+
+#: A pickle, or the file that has it.
+Source = bytes | Path
+#: A group ends once its results and its output have this size.
+_MAX_GROUP_BYTES: Final = 4_000_000
+_NUMBERS: Final = frozenset({int, float, bool, type(None)})
+
+
+class _Loader:
+    """The layers of one ``State`` that this process has loaded. It is also the file that its unpickler reads."""
+
+    def __init__(self, number: int) -> None:
+        self.number: Final = number
+        self.settings: Mapping[str, Any] = {}
+        self._count = 0
+        self._filters: list[Any] = []
+        self._file: BinaryIO = io.BytesIO()
+        self._unpickler: Final = pickle.Unpickler(self)  # noqa: S301 -- this process runs the requester's code anyway
+
+    def read(self, size: int) -> bytes:
+        return self._file.read(size)
+
+    def readline(self) -> bytes:
+        return self._file.readline()
+
+    def load(self, layers: Sequence[Source], load_call: Callable[[], Any]) -> Any:
+        """Load the new layers, and then a call. What the modules print on import has been printed by the program."""
+        if len(layers) <= self._count:
+            return load_call()
+        added = [rule for rule in warnings.filters if self._count and rule not in self._filters]
+        view = get_view()
+        with _hide_output(), contextlib.nullcontext() if view is None else view.discard_changes():
+            for layer in layers[self._count :]:
+                self._load_layer(layer)
+            loaded = load_call()
+        self._filters = apply_warning_filters(self.settings, added)
+        if "logging" in self.settings:
+            forward_logging(self.settings["logging"])
+        return loaded
+
+    def _load_layer(self, layer: Source) -> None:
+        with _open(layer) as self._file:
+            size_bytes = self._file.seek(0, os.SEEK_END)
+            self._file.seek(0)
+            try:
+                while self._file.tell() < size_bytes:
+                    function, args = self._unpickler.load()
+                    function(*args)
+            except BaseException:
+                _process.loader = _Loader(-1)  # the next call starts again
+                raise
+        self._count += 1
+
+
+_process: Final = SimpleNamespace(loader=_Loader(-1), has_run=False)
+
+
+class _Part:
+    """A loaded ``Pickled``."""
+
+    def __init__(self, source: Source, earlier: Sequence[_Part]) -> None:
+        self.source: Final = source
+        with _open(source) as file:
+            self._unpickler: Final = _PartUnpickler(file)
+            self._unpickler.earlier = tuple(earlier)
+            self.value: Final = self._unpickler.load()
+
+    @functools.cached_property
+    def memo(self) -> Any:
+        return self._unpickler.memo.copy()
+
+
+class _PartUnpickler(pickle.Unpickler):
+    earlier: Sequence[_Part]
+
+    def persistent_load(self, reference: tuple[int, int | None]) -> Any:
+        position, index = reference
+        return self.earlier[position].value if index is None else self.earlier[position].memo[index]
+
+
+class _Group:
+    """The loader of a group's calls, and the keeper of their results."""
+
+    def __init__(self, parts: Sequence[Source], limit_s: float | None, count_written: Callable[[], int | None]) -> None:
+        self.results: Final[list[object]] = []
+        self.is_sent: Final = LOG_VARIABLE in os.environ
+        self._parts: Final = parts
+        self._deadline: Final = None if limit_s is None else time.monotonic() + limit_s
+        self._chunk = -1
+        self._loaded: Final[list[_Part]] = []
+        self._size_bytes = 0
+        self._count_written: Final = count_written
+        self._written_bytes = count_written()
+        self._directory = os.curdir
+        with contextlib.suppress(OSError):  # it has been removed
+            self._directory = os.getcwd()
+
+    def load(self, chunk: int, positions: Sequence[int], data: bytes) -> tuple[Any, ...]:
+        """Return a call's function, scope and arguments. As in the standard pools, only a chunk shares objects."""
+        loaded = self._loaded
+        if chunk != self._chunk:
+            self._chunk = chunk
+            loaded.clear()
+        for count, position in enumerate((0, *positions)):
+            if count == len(loaded) or loaded[count].source is not self._parts[position]:
+                loaded[count:] = [_Part(self._parts[position], loaded[:count])]
+        return *loaded[0].value, *_Part(data, loaded).value
+
+    def prepare_next(self) -> bool:
+        """Separate the last call from the next one. Return False if that should go to another task."""
+        if type(self.results[-1]) not in _NUMBERS:  # the next call may change the same object
+            data = pickle.dumps(self.results[-1], pickle.HIGHEST_PROTOCOL)
+            if self._deadline is not None and File.__module__.encode() in data:  # or the same file
+                return False
+            self.results[-1] = pickle.loads(data)  # noqa: S301
+            self._size_bytes += len(data)
+        with contextlib.suppress(OSError, ValueError, AttributeError):  # a call may close or replace the streams
+            if self.is_sent:
+                self._mark_output()
+            os.chdir(self._directory)
+        return self._deadline is None or (time.monotonic() < self._deadline and self._size_bytes < _MAX_GROUP_BYTES)
+
+    def _mark_output(self) -> None:
+        """End a call's output with its index. That waits for the worker, so a call that wrote nothing skips it."""
+        sys.stdout.flush()
+        sys.stderr.flush()
+        written_bytes = self._count_written()
+        if written_bytes is None or written_bytes != self._written_bytes:
+            self._size_bytes += (written_bytes or 0) - (self._written_bytes or 0)
+            descriptor = int(os.environ[LOG_VARIABLE])
+            os.write(descriptor, b"%d\n" % (len(self.results) - 1))
+            os.read(descriptor, 1)
+            self._written_bytes = self._count_written()
+
+
+@pin
+def run(  # noqa: PLR0917 -- every task would repeat the keywords
+    parts: Sequence[Source],
+    calls: bytes,
+    state: int,
+    layers: Sequence[Source],
+    own_modules: Sequence[str] | None,
+    may_pickle: bool,
+    limit_s: float | None,
+    updates: Sequence[Source] = (),
+    witnessed: tuple[bytes, int, str, int] | None = None,
+    **later_options: object,
+) -> list[object]:
+    """Run a group of calls, and return the packed result or the exception of each one that ran.
+
+    An exception of the first call fails the task, so a completed task always has a call that succeeded.
+
+    Args:
+        parts: The function, and then the large arguments.
+        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments. The number of the
+            task's format follows it.
+        state: The number of the ``State`` to which the layers belong.
+        layers: The program's globals. A fork of the program needs none.
+        own_modules: The modules whose classes a result may have, or None to discard the results.
+        may_pickle: The caller unpickles results.
+        limit_s: The time after which no further call starts, or None if the program has chosen the group.
+        updates: The changes to the shared files since their snapshot.
+        witnessed: On the local swarm, the arguments of ``get_witness``, and the task's job and number.
+        later_options: Those of a later format, whose tasks must get as far as the check of their number.
+    """
+    _check_task(calls, later_options)
+    _process.has_run = True
+    if view := get_view():
+        view.update(updates)
+    if _process.loader.number != state:
+        _process.loader = _Loader(state)
+    pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
+    with open_write_counter() as count_written, _watch(witnessed, is_initializer=own_modules is None) as watch_call:
+        group = _Group(parts, limit_s, count_written)
+        for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
+            if index and not group.prepare_next():
+                break
+            try:
+                function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
+                with watch_call(index, (function, args, kwargs)), (scope or contextlib.nullcontext)():
+                    value = function(*args, **kwargs)
+                    value = None if own_modules is None else pack(value)
+                    # An array may map a shared file, which is about to be restored.
+                    if type(value) not in _NUMBERS and view is not None and view.layout.shared:
+                        value = pickle.loads(pickle.dumps(value))  # noqa: S301
+                group.results.append(value)
+            except BaseException as exc:
+                attach_copy(exc, pack)
+                if not index:
+                    raise
+                group.results.append({ERROR: describe_error(exc, is_sent=group.is_sent)})
+                if not group.is_sent:  # if a later call crashed, this one would run again
+                    break
+    return group.results
+
+
+def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
+    check_format(calls)
+    if later_options:
+        raise TypeError(f"run() got an unexpected keyword argument {min(later_options)!r}")
+
+
+@contextlib.contextmanager
+def _watch(
+    witnessed: tuple[bytes, int, str, int] | None, *, is_initializer: bool
+) -> Iterator[Callable[[int, object], contextlib.AbstractContextManager[None]]]:
+    """Yield a function that takes a call's index and arguments, and returns a context that records its effects."""
+    view = get_view()
+    if witnessed is not None:
+        journal, started_ns, job, number = witnessed
+        witness = get_witness(journal, started_ns)
+        with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
+            yield witness.watch_call
+    elif view is not None and view.layout.shared:
+        yield lambda index, _: view.record_changes(None if is_initializer else index)
+    else:
+        yield lambda *_: contextlib.nullcontext()
+
+
+def is_child() -> bool:
+    """Return whether this process runs calls. Its own pools then stay on its machine."""
+    return bool(_process.has_run) or multiprocessing.parent_process() is not None
+
+
+@pin
+def begin(settings: Mapping[str, Any]) -> None:
+    """Make this process resemble a fork of the program."""
+    _prepare_process()
+    _process.loader.settings = settings
+    apply_settings(settings)
+
+
+@functools.cache
+def _prepare_process() -> None:
+    sys.modules[MAIN] = ModuleType(MAIN)
+    vars(sys.modules[MAIN])["__builtins__"] = builtins
+    multiprocessing.set_start_method("fork", force=True)  # no other kind of process would have the main module
+    process: Any = multiprocessing.current_process()
+    process._identity = (random.randrange(1, 1_000_000),)  # noqa: S311 -- it only has to differ between machines
+    process.name = f"SwarmWorker-{process._identity[0]}"
+
+
+@pin
+def import_submodule(name: str) -> None:
+    with contextlib.suppress(ImportError):  # the code may not really use it
+        importlib.import_module(name)
+
+
+@pin
+def set_global(module: str, name: str, value: object) -> None:
+    parents, _, attribute = name.rpartition(".")
+    owner = pkgutil.resolve_name(f"{module}:{parents}")
+    with contextlib.suppress(AttributeError):  # the program cannot have changed a read-only attribute either
+        setattr(getattr(owner, "__func__", owner), attribute, value)
+
+
+@pin
+def run_script(code: CodeType) -> None:
+    """Run statements of the main module, and keep the globals that it already has."""
+    namespace = vars(sys.modules[MAIN])
+    namespace.setdefault("__file__", code.co_filename)
+    earlier = dict(namespace)
+    exec(code, namespace)  # noqa: S102 -- the requester's own
+    namespace.update(earlier)
+
+
+@pin
+def check_global(module: str, name: str, kind: str) -> None:
+    """Raise ``ConfigurationError`` if a global that comes from an import is plainly not what the program has."""
+    found = type(pkgutil.resolve_name(f"{module}:{name}")).__qualname__
+    if found != kind:
+        raise ConfigurationError(
+            f"{module}.{name} is a {kind}, which cannot be pickled, and importing its module gives a {found}",
+            hint="create it in the pool's initializer, and not before the pool",
+        )
+
+
+def _open(source: Source) -> BinaryIO:
+    return source.open("rb") if isinstance(source, Path) else io.BytesIO(source)
+
+
+@contextlib.contextmanager
+def _hide_output() -> Iterator[None]:
+    with contextlib.ExitStack() as restore, open(os.devnull, "wb") as null:
+        restore.callback(logging.disable, logging.root.manager.disable)
+        logging.disable()
+        for descriptor, stream in ((1, sys.stdout), (2, sys.stderr)):
+            stream.flush()
+            copy = os.dup(descriptor)
+            restore.callback(os.close, copy)
+            restore.callback(os.dup2, copy, descriptor)
+            restore.callback(stream.flush)
+            os.dup2(null.fileno(), descriptor)
+        yield

@@ -1,0 +1,96 @@
+"""The digests of everything that a function's calls depend on, apart from their arguments and files."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import pickle
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from swarm.code.packing import ARGUMENT_READERS
+from swarm.content.calls import Location
+from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.pickles.state import State
+from swarm.dropin.resuming.records import identify
+from swarm.dropin.resuming.runs import STARTED_NS
+from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
+from swarm.functions.imports import Module, list_modules
+
+__all__: list[str] = []
+
+#: With these, code can reach modules that no import statement names.
+_MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
+#: Importing any library may add warning filters and loggers, so those do not count.
+_SETTINGS: Final = {
+    "zone": "the time zone",
+    "decimal": "the context of decimal",
+    "recursion_limit": "the recursion limit",
+    "int_digits": "the limit on an integer's digits",
+}
+
+
+def list_dependencies(
+    state: State, place: OtherMachines | ThisMachine, settings: Mapping[str, Any]
+) -> dict[str, bytes]:
+    """Return the digests for the calls that a state has pickled so far, by description."""
+    options = place.job_options
+    values: dict[str, object] = {
+        "Python": sys.version,
+        "the hash seed": place.hash_seed,
+        "the working directory": place.layout.directory,
+        "the list of shared paths": place.layout.shared,
+        "the choice of workers": (
+            type(place),
+            place.may_pickle,
+            options.labels,
+            options.trusted_only,
+            options.acceptance,
+        ),
+    }
+    values |= {description: settings[name] for name, description in _SETTINGS.items()}
+    variables = place.variables.eligible if isinstance(place, OtherMachines) else settings["variables"]
+    values |= {f"the variable {name}": value for name, value in variables.items()}
+    if not ARGUMENT_READERS.isdisjoint(state.names):
+        values["the command line"] = sys.argv
+    if place.is_fork:
+        values["the seed of NumPy"] = _read_seeded_state()
+    modules = frozenset(state.modules)
+    if not _MODULE_LOOKUPS.isdisjoint(state.names):
+        modules = modules.union(state.list_loaded())
+    files = set(place.list_sent_code())
+    for module in _list_modules(modules):
+        if module.distribution is None:
+            files.add(module.file)
+        else:
+            values[f"the package {module.distribution.name}"] = module.distribution.version
+    values |= {escape_line(show_path(file)): _digest_file(file) for file in files}
+    return {name: digest_value(value) for name, value in values.items()} | state.fingerprints
+
+
+def digest_value(value: object) -> bytes:
+    return hashlib.sha256(ascii(value).encode()).digest()
+
+
+@functools.cache
+def _list_modules(names: frozenset[str]) -> list[Module]:
+    return list(list_modules(Location(name, "") for name in names).values())
+
+
+def _digest_file(file: Path) -> bytes:
+    """Return a module's digest. If the file was edited during this run, nobody knows which version was imported."""
+    stored = next(filter(Path.exists, (file, *file.parents)))  # it may be in an archive
+    identity = identify(os.fsencode(stored), 0)
+    return identity.digest if identity.digest and identity.changed_ns < STARTED_NS else os.urandom(16)
+
+
+def _read_seeded_state() -> object:
+    """Return the state of NumPy's global generator if the program has seeded that. A fork inherits it."""
+    generator = getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None)
+    if generator is None or getattr(generator._bit_generator, "_seed_seq", None) is not None:
+        return None
+    return pickle.dumps(generator.get_state(legacy=False))

@@ -1,0 +1,342 @@
+"""The two places where a drop-in's calls can run: other machines, and the local swarm."""
+
+from __future__ import annotations
+
+import codecs
+import functools
+import locale
+import math
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import attrs
+
+from swarm.code.packing import Project, collect_project
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, Location, SentCode
+from swarm.content.dropin_format import RUNNER
+from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
+from swarm.content.layout import LAYOUT_LABEL, Layout
+from swarm.content.manifest import ContentRef
+from swarm.dropin.encoding.logs import describe_logging
+from swarm.dropin.encoding.settings import pickle_variables, read_settings
+from swarm.dropin.files.listing import is_shared
+from swarm.dropin.files.rules import build_layout
+from swarm.dropin.guest.witness import run_witnessed
+from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
+from swarm.dropin.lanes.stragglers import Stragglers
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
+from swarm.dropin.options import Options
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.state import Layer, State
+from swarm.dropin.resuming.runs import STARTED_NS, Runs
+from swarm.errors import ConfigurationError
+from swarm.formatting import shell
+from swarm.formatting.secrets import is_secret_variable
+from swarm.functions.imports import resolve_import
+from swarm.jobs.runner import Run
+from swarm.pool.bundles import Bundle
+from swarm.pool.routes import format_worker_command
+from swarm.pool.sent_code import CHECK_INTERVAL_S
+from swarm.pool.starter import Ending, Starter
+from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
+from swarm.privacy.known import list_settings
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.variables import Variables, list_variables
+from swarm.process.platform import count_cores
+from swarm.wire import MAX_REQUIRED_LABELS
+from swarm.wire.workers import KindSupport
+
+__all__: list[str] = []
+
+#: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
+INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
+#: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
+_RELEASED_MODULE: Final = "swarm.dropin.places"
+_PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
+_ENCODING_NOTICE: Final = (
+    "Results may differ: open() uses {} in this program, but UTF-8 on workers.\n"
+    "Pass encoding=... to it, or set PYTHONUTF8=1."
+)
+
+
+class OtherMachines(SharedSwarm):
+    """The workers of a shared swarm. A pool's count of processes describes one machine.
+
+    Attributes:
+        is_fork: The processes already have the program's globals, and have run its initializer.
+        may_pickle: Results are unpickled.
+        witness: The arguments of ``get_witness``, if the processes must record what their calls do.
+        size: The number of calls that can run at once, or 0 until that is known.
+        round_trip_s: The time of the quickest request to the root.
+        stragglers: None if calls are never copied.
+        variables: The program's variables when its settings were last read.
+        on_stop: Gets ``is_graceful`` when the job ends.
+    """
+
+    __module__ = _RELEASED_MODULE
+    is_fork = False
+    witness = None
+    size = 0
+    round_trip_s = math.inf
+    is_drop_in = True
+    variables: Variables
+
+    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
+        super().__init__(processes, options.client, os.environ)
+        count = processes.max_workers
+        self.max_running = 1 if count == 1 else None
+        self.may_pickle: Final = options.trusts_results
+        self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
+        may_copy = count != 1 and not options.job.reward_wei and len(options.job.labels) + 3 <= MAX_REQUIRED_LABELS
+        self.stragglers: Final = Stragglers() if may_copy else None
+        self._limit: Final = count if count is not None and 1 < count < count_cores() else None
+        self.hash_seed: Final = runs.hash_seed
+        self.layout: Final = build_layout(options.files, options.read)
+        self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
+        self.on_stop: Callable[..., None] = lambda **_: None
+        self._named_variables: Final = options.variables
+        self._secrets = SecretCheck(options.variables)
+        #: The words of the bundle's modules.
+        self._words: set[str] | None = None
+        self._modules: Final[set[str]] = set()
+        self._code: tuple[Project, Bundle] | None = None
+        self._relay: OutputRelay | None = None
+
+    def stop_processes(self, *, is_graceful: bool) -> None:
+        self.on_stop(is_graceful=is_graceful)
+
+    def check(self, data: bytes, subject: str) -> None:
+        self.variables.note_data(data)
+        if findings := self._secrets.check(data, subject):
+            NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
+
+    def read_settings(self) -> dict[str, Any]:
+        named = self._named_variables
+        self._secrets = SecretCheck(named)
+        values = list_variables(named, os.environ)
+        self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
+        settings = read_settings(self.variables.sent) | {"logging": describe_logging()}
+        if withheld := sorted(self.variables.withheld):  # a needless key would change the fingerprints of later steps
+            settings["withheld"] = {name: name in self.variables.private for name in withheld}
+        return settings
+
+    def release_variables(self, state: State) -> Layer | None:
+        """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""
+        if not self.variables.private or self._code is None:
+            return None
+        if self._words is None:
+            self._words = self._code[0].list_words()
+        released = self.variables.add_words(self._words | state.words)
+        return Layer(pickle_variables(released), [], []) if released else None
+
+    def announce(self, layer: Layer, state: State) -> None:
+        """Say what a layer has, before it is sent."""
+        NOTICES.add_names("Sending these environment variables", sorted(self.variables.sent))
+        if withheld := sorted(self.variables.withheld):
+            NOTICES.add_names("These environment variables may be secret, and stay here", withheld)
+            NOTICES.add(VARIABLE_HINT)
+        NOTICES.add_names("These environment variables are not set", sorted({*self._named_variables} - {*os.environ}))
+        NOTICES.add_names("Sending these globals", layer.sent)
+        NOTICES.add_names(
+            "These globals cannot be pickled, so workers have them as after an import, without later changes",
+            layer.imported,
+        )
+        if "getpid" in state.names:
+            NOTICES.add("os.getpid() is the same in every sandbox. Do not use it as a seed or a name.")
+        if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
+            NOTICES.add(_ENCODING_NOTICE.format(encoding))
+
+    def wait_for_processes(self, run: Run) -> int:
+        """Return the number of calls that can run at once.
+
+        Raises:
+            ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
+        """
+        labels = self.job_options.labels
+        while not self._count(run, labels).workers:
+            command = format_worker_command("--accept-code", labels)
+            NOTICES.add(f"Waiting for a worker that accepts your code. To start one, run:\n  {command}\n{LOCAL_HINT}")
+            run.closed.sleep(CHECK_INTERVAL_S)
+        is_trusted = self.job_options.trusted_only
+        if is_trusted and not self._count(run, labels, trusted=True).workers:
+            raise ConfigurationError(
+                "this job runs only on trusted workers, but none of those accepts your code",
+                hint="ask the operator to add a worker with the link from: swarm-root invite --trusted",
+            )
+        support = self._count(run, (*labels, _PYTHON_LABEL), trusted=is_trusted)
+        if not support.workers:
+            raise ConfigurationError(
+                f"no worker that accepts your code has Python {OWN_PYTHON} and task-swarm 0.4.0 or later",
+                hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
+                "or run this program with a version of Python that the workers have",
+            )
+        if (
+            self.layout.shared
+            and not (support := self._count(run, (*labels, *self._labels), trusted=is_trusted)).workers
+        ):
+            raise ConfigurationError(
+                "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
+            )
+        self._record_workers(run, support)
+        return self.size
+
+    def recount(self, run: Run) -> None:
+        labels = (*self.job_options.labels, *self._labels)
+        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
+        if support is not None and support.workers:
+            self._record_workers(run, support)
+
+    def _record_workers(self, run: Run, support: KindSupport) -> None:
+        if self.stragglers is not None:
+            labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
+            if isolated := run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only):
+                self.stragglers.record_workers(support, isolated)
+        cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
+        self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
+        self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
+
+    def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
+        """Return a function's route. It has a new bundle if the pickles need further modules."""
+        new = state.modules - self._modules
+        if self._code is None or not all(_has_module(self._code[0], module) for module in new):
+            project = _collect(sorted(self._modules | new), self.layout)
+            self._words = None
+            self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
+        for module in sorted(new & state.own_modules):
+            if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
+                raise NeedsThisMachine(f"a module that is not sent ({module})")
+        self._modules.update(new)
+        if self._relay is None:
+            self._relay = OutputRelay(run.client, run.job)
+        bundle = self._code[1]
+        return SentPickledRoute(
+            name=name,
+            is_task=False,
+            code=SentCode(
+                bundle=bundle.ref,
+                location=RUNNER,
+                python=OWN_PYTHON,
+                needs_python=True,
+                hash_seed=self.hash_seed,
+                snapshot=snapshot,
+            ),
+            labels=self._labels,
+            layout=self.layout,
+            max_per_worker=self._limit,
+            relays_output=True,
+            bundle=bundle,
+            relay=self._relay,
+            own_modules=state.own_modules,
+            may_pickle=self.may_pickle,
+            variables=self.variables,
+        )
+
+    def list_sent_code(self) -> Iterable[Path]:
+        """Return the bundle's files, any of which a call could import. The main module may be in a package."""
+        files = set() if self._code is None else set(self._code[0].files.values())
+        return files - {Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()}
+
+    def poll(self) -> None:
+        if self._relay is not None:
+            self._relay.poll()
+
+    def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
+        started_at = time.monotonic()
+        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=trusted)
+        self.round_trip_s = min(self.round_trip_s, time.monotonic() - started_at)
+        if support is None or not support.may_send_code:
+            owner = shell.quote(run.client.account().owner)
+            hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
+            raise ConfigurationError("the operator has not allowed you to send code", hint=hint)
+        return support
+
+
+class ThisMachine(LocalSwarm):
+    """The local swarm. Its processes are forks of the program, or else new interpreters that get its globals."""
+
+    __module__ = _RELEASED_MODULE
+    may_pickle = True
+    round_trip_s = 0.0
+    is_drop_in = True
+    stragglers = None
+
+    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
+        if options.job.reward_wei:
+            raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
+        super().__init__(processes, options.job.labels, os.environ)
+        self.job_options: Final = attrs.evolve(options.job, trusted_only=False)
+        self.size: Final = self._size
+        self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
+        self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
+        self.hash_seed: Final = runs.hash_seed
+        self.layout: Final = build_layout(options.files, options.read)
+        self.witness: Final = None if runs.journal.path is None else (bytes(runs.journal.path), STARTED_NS)
+        initializer = processes.initializer
+        if initializer is not None:
+            if self.witness is not None:
+                initializer = functools.partial(run_witnessed, *self.witness, initializer)
+            initializer = functools.partial(run_initializer, initializer, processes.initargs)
+        context = processes.context if self.is_fork else None
+        self._starter = Starter(context, initializer, self._size, math.inf, INTERPRETER_VARIABLES)
+        self._local: Final = LocalCall(starter=self._starter.address, location=RUNNER)
+
+    def stop_processes(self, *, is_graceful: bool) -> None:
+        if self._starter is not None:  # the standard pools also terminate their processes without an exception
+            self._starter.close(Ending.EXIT if is_graceful else Ending.KILL)
+
+    def check(self, data: bytes, subject: str) -> None:
+        """Accept any pickle, because none leaves this machine."""
+
+    def read_settings(self) -> dict[str, Any]:
+        values = list_variables((), os.environ)
+        variables = {name: value for name, value in values.items() if not is_secret_variable(name, value)}
+        return read_settings(variables) | {"directory": os.getcwd(), "path": sys.path}
+
+    def release_variables(self, _state: State) -> Layer | None:
+        """Return no step, because the processes inherit all variables."""
+
+    def announce(self, layer: Layer, state: State) -> None:
+        """Say nothing, but prevent reuse if a global cannot be pickled, because it may stand for any file."""
+        for name in layer.imported:
+            state.add_fingerprint(f"the global {name}", os.urandom(16))
+
+    def list_sent_code(self) -> Iterable[Path]:
+        return ()
+
+    def wait_for_processes(self, _run: Run) -> int:
+        return self._size
+
+    def recount(self, run: Run) -> None:
+        pass
+
+    def find_route(self, name: str, _state: State, _run: Run, _snapshot: ContentRef | None = None) -> PickledRoute:
+        return self.build_route(name)
+
+    def build_route(self, name: str) -> PickledRoute:
+        return LocalPickledRoute(name=name, is_task=False, local=self._local)
+
+
+def _has_module(project: Project, name: str) -> bool:
+    for module in resolve_import(name):
+        if module.distribution is None and module.name not in project.modules:
+            return False
+        if module.distribution is not None and module.distribution.name not in project.dependencies.names:
+            return False
+    return True
+
+
+def _collect(modules: Sequence[str], layout: Layout) -> Project:
+    script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
+    locations = [Location(name, "") for name in modules]
+    try:
+        project = collect_project(
+            locations, (), script if script.is_file() else None, functools.partial(is_shared, layout)
+        )
+    except OSError as exc:
+        raise ConfigurationError(f"the code cannot be read: {exc}") from exc
+    return project.add_layout(layout)

@@ -1,0 +1,197 @@
+"""The journal of one pool's calls, and the search for their results in earlier runs."""
+
+from __future__ import annotations
+
+import atexit
+import hashlib
+import math
+import os
+import sys
+import textwrap
+import time
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final
+
+from swarm.api.results import Result
+from swarm.dropin.encoding.pickling import remove_volatile
+from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.fingerprints import digest_value
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.resuming.records import Defined, Delivered, Sent, TaskKey, identify
+from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
+from swarm.formatting.counts import number_of
+from swarm.formatting.paths import show_path
+
+__all__: list[str] = []
+
+#: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
+_SECOND_THOUGHTS_NS: Final = 60 * 10**9
+_KEY_BYTES: Final = 16
+
+#: The trackers are kept, because they also report what the program writes after its last pool.
+_program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), submitted=0, reused=0, is_explained=False)
+
+
+def open_runs(*, is_resumed: bool) -> Runs:
+    """Return the program's runs. Its first pool decides whether they include earlier ones."""
+    with LOCK:
+        if _program.runs is None:
+            _program.runs = Runs(is_resumed=is_resumed)
+            if _program.runs.journal.follows_unfinished:
+                NOTICES.add(
+                    "The previous run did not finish. To reuse its results, press Ctrl-C now, and\n"
+                    "use swarm python --resume, or resume=True."
+                )
+        runs: Runs = _program.runs
+    if is_resumed and not runs.is_resumed:
+        explain("the program's first pool does not have resume=True")
+    elif is_resumed and not runs.jobs:
+        explain("this command has not run in this directory in the last week")
+    return runs
+
+
+def explain(reason: str, function: str | None = None) -> None:
+    """Give the first reason why a function's results, or any results, are not reused."""
+    _program.is_explained = True
+    subject = "No results are reused" if function is None else f"Calls of {function}() run again"
+    NOTICES.add(textwrap.fill(f"{subject}, because {reason}.", 79, break_long_words=False), key=subject)
+
+
+def count_reused() -> None:
+    _program.reused += 1
+
+
+class Recorder:
+    """The recorder of one pool."""
+
+    def __init__(self, runs: Runs, *, is_resumed: bool) -> None:
+        self.runs: Final = runs
+        self.is_resumed: Final = is_resumed
+        self._position: int | None = None
+        self._has_results = False
+
+    def define(self, function: str, dependencies: dict[str, bytes], generators: Collection[str]) -> bytes:
+        """Record what a function's calls depend on, and return one digest for all of that."""
+        _program.generators.update(generators)
+        definition = Defined(function, dependencies)
+        self.runs.journal.add(definition)
+        if self.is_resumed and (difference := self.runs.find_difference(definition)):
+            explain(f"{difference} is not the same", function)
+        return digest_value(sorted(dependencies.items()))
+
+    def observe_files(self, tracker: Tracker, changed: Collection[str]) -> None:
+        history = self.runs.history
+        if self._position is None:
+            _program.trackers[tracker.layout.shared] = tracker
+            tracker.on_write = history.note_write
+            changed = {*changed, *history.list_paths(tracker.layout.shared)}
+        elif not changed and not history.opened:
+            return
+        history.observe(changed, tracker.stamps)
+        self._position = history.position
+
+    def identify(self, call: Call) -> None:
+        """Give a call its key, its ID, its position and its attempts."""
+        pieces = (call.context.fingerprint, *(part.fingerprint for part in call.parts), remove_volatile(call.data))
+        call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
+        call.position = self._position or 0
+        _program.submitted += 1
+        earlier = self.runs.take_call(call.key) if self.is_resumed else None
+        if earlier is None:
+            call.id = next(self.runs.ids)
+            return
+        call.id = earlier.id
+        with LOCK:
+            changes = {attempt: self._find_change(attempt) for attempt in reversed(earlier.attempts)}
+            valid = [attempt for attempt, change in changes.items() if change is None]
+            if valid and self._position is not None:
+                self.runs.history.set_repeated(call.id, is_repeated=True)
+        if not valid:
+            explain(f"{changes[earlier.attempts[-1]]} has changed", call.context.route.name)
+            self.warn_of_appends(earlier.attempts)
+        call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
+
+    def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
+        self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
+
+    def record_delivered(self, task: TaskKey, position: int, result: Result) -> None:
+        self.runs.journal.add(Delivered(task, position, _list_reads(result)))
+        if not self._has_results:
+            self._has_results = True
+            self.runs.journal.mark(is_finished=False)
+
+    def find_replaced_input(self, attempt: Attempt, result: Result) -> str | None:
+        """Return a file that a result depends on, and that the program replaced before it had seen that result."""
+        reads = () if attempt.task in self.runs.delivered else _list_reads(result)
+        with LOCK:
+            paths = self.runs.history.list_replaced_inputs(attempt.position, reads)
+        return next((_show(path) for path in paths if not is_script_or_log(path)), None)
+
+    def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
+        """Warn if a call that runs again has already appended to a file on the local swarm."""
+        for path in filter(None, (self.runs.local_tasks.appended.get(attempt.task) for attempt in attempts)):
+            if 0 < identify(path, math.inf).changed_ns < STARTED_NS:  # otherwise, the program has started it afresh
+                NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
+
+    def _find_change(self, attempt: Attempt) -> str | None:
+        local_tasks = self.runs.local_tasks
+        if package := self.runs.changed_packages[attempt.run]:
+            return f"the package {package}"
+        name = local_tasks.find_change(attempt.task, is_script_or_log)
+        if name is None and self._position is not None:
+            name = self.runs.history.find_change(
+                attempt.position, lambda path: path in local_tasks.outputs or is_script_or_log(path)
+            )
+        return None if name is None else _show(name)
+
+
+def _list_reads(result: Result) -> tuple[int, ...]:
+    outcomes = () if result.manifest is None else result.manifest.outcomes
+    return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
+
+
+def _show(name: bytes) -> str:
+    return show_path(Path(os.fsdecode(name)))
+
+
+def _finish() -> None:
+    runs: Runs | None = _program.runs
+    if runs is None:
+        return
+    error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+    with LOCK:
+        runs.history.close()
+    is_interrupted = runs.is_interrupted or isinstance(error, KeyboardInterrupt)
+    is_early = is_interrupted and time.time_ns() - runs.opened_ns < _SECOND_THOUGHTS_NS
+    if is_early and runs.journal.follows_unfinished:
+        runs.journal.discard()
+    elif error is None and not is_interrupted:
+        runs.journal.mark(is_finished=True)
+    if runs.is_resumed:
+        _summarize(runs)
+
+
+def _summarize(runs: Runs) -> None:
+    if _program.reused:
+        names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
+        NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
+    names = sorted(map(_show, runs.history.list_repeated_appends()))
+    NOTICES.add_names("Calls of both runs appended to these files, so check them for duplicates", names[:10])
+    if _program.generators and 0 < _program.reused < _program.submitted:
+        NOTICES.add(
+            f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"
+            "Give each call its own seed."
+        )
+    if _program.reused:
+        NOTICES.add(
+            f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."
+        )
+    elif not _program.is_explained:
+        explain("the previous run finished no call with the same function and arguments")
+
+
+atexit.register(_finish)
+os.register_at_fork(after_in_child=lambda: setattr(_program, "runs", None))

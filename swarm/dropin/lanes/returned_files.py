@@ -1,0 +1,215 @@
+"""The changes that calls return to the shared files, and their summary at the end of the program."""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import contextlib
+import itertools
+import os
+import sys
+import tempfile
+import weakref
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from swarm.api.results import Result
+from swarm.content.environment import TEMPORARY, Kind
+from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
+from swarm.content.layout import Layout
+from swarm.content.manifest import Relayed
+from swarm.content.trees import MAX_INPUT_BYTES
+from swarm.dropin.files.changes import Changes, Written, check_count
+from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.returned_paths import READ_ONLY
+from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
+from swarm.dropin.files.writing import Conflict
+from swarm.dropin.lanes.file_summary import Section, Summary
+from swarm.dropin.lanes.output import find_output
+from swarm.dropin.notices import LOCAL_HINT, NOTICES
+from swarm.dropin.resuming.history import History
+from swarm.errors import MalformedInput, SwarmError
+from swarm.formatting.paths import show_path
+from swarm.formatting.sizes import format_bytes
+from swarm.formatting.terminal import escape_line
+from swarm.model import TaskId
+from swarm.pool.bundles import read_environment
+from swarm.privacy.names import HIDDEN
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+_MAX_SPOOLED_BYTES: Final = 1_000_000
+#: Enough for the names of about 100,000 outputs of one task.
+_MAX_NAMES_BYTES: Final = 10_000_000
+_REMEDIES: Final = {
+    HIDDEN: "To share a hidden directory, name it with another --files.",
+    READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
+}
+
+
+class _Program:
+    """What all of a program's pools have received."""
+
+    def __init__(self) -> None:
+        self.kept: Final = KeptFiles()
+        self.summary: Final = Summary(self.kept)
+        self.written: Final[dict[str, Written]] = {}
+        #: The lists of shared paths outside which workers have reported outputs. A worker of 0.4.0 reports only the
+        #: first ones, and not their calls, so any of its later calls may have such an output too.
+        self.too_narrow: Final[set[tuple[str, ...]]] = set()
+
+
+_program = _Program()
+
+
+class Author(NamedTuple):
+    """The call that has made some changes."""
+
+    history: History
+    call: int
+    map_key: object = None
+    is_reused: bool = False
+
+
+class Returned:
+    """The changes of one task's calls."""
+
+    def __init__(self, client: Client, task: TaskId, changes: Relayed, layout: Layout) -> None:
+        self._layout: Final = layout
+        self._unshared: Final[list[str]] = []
+        self._archive: Final = tempfile.SpooledTemporaryFile(_MAX_SPOOLED_BYTES)  # noqa: SIM115
+        self._changes: Final[dict[int, list[Stored]]] = collections.defaultdict(list)
+        self._problem: str | None = None
+        weakref.finalize(self, _discard, self._archive)
+        try:
+            self._download(client, task, changes)
+        except (SwarmError, OSError) as exc:
+            self._problem = str(exc)
+
+    def apply(self, index: int, function: str, author: Author) -> None:
+        """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""
+        try:
+            if self._problem is not None:
+                raise SwarmError(self._problem)
+            with attribute_writes(author.map_key, ()):
+                _program.summary.begin_call(author.map_key)
+                _program.summary.add(Section.UNSHARED, dict.fromkeys(self._unshared))
+                self._unshared.clear()
+            for number in (0, index + 1):
+                if changes := self._changes.pop(number, None):
+                    self._apply(changes, author)
+        except Conflict as exc:
+            name = escape_line(show_path(Path(exc.args[0])))
+            raise SwarmError(
+                f"{function}() changed {name}, but that file has changed since the call's submission",
+                hint=f"none of its changes were applied; its files are in\n  {_program.summary.show_directory()}\n"
+                "If neither you nor the program has saved it meanwhile, another call has.\n"
+                f"Let each call write its own file, or only append to one.\n{LOCAL_HINT}",
+            ) from None
+        except (SwarmError, OSError) as exc:
+            raise SwarmError(f"the files of {function}() were not saved: {escape_line(str(exc))}") from None
+
+    def _download(self, client: Client, task: TaskId, changes: Relayed) -> None:
+        if changes.problem:
+            raise SwarmError(changes.problem)
+        pieces: Iterator[bytes] = (client._read_output(task, cid) for cid in changes.blocks)
+        if changes.content is not None:
+            pieces = client.stream_content(changes.content.cid)
+        self._archive.write(changes.inline)
+        for piece in pieces:
+            self._archive.write(piece)
+            if self._archive.tell() > MAX_INPUT_BYTES:
+                raise MalformedInput(f"they take more than {format_bytes(MAX_INPUT_BYTES)}")
+        for change in read_archive(self._archive, MAX_CHANGES):
+            if change.entry.action is not Action.UNSHARED:
+                self._changes[change.entry.call].append(change)
+            elif not self._unshared:  # a task has one such entry
+                self._unshared.extend(_read_names(change))
+        check_count(itertools.chain.from_iterable(self._changes.values()))
+
+    def _apply(self, stored: Sequence[Stored], author: Author) -> None:
+        summary = _program.summary
+        with attribute_writes(author.map_key, [change.entry.path for change in stored]):
+            has_unshared = self._has_unshared(stored)
+            changes = Changes(stored, self._layout, _program.kept, _program.written, has_unshared=has_unshared)
+            if not (author.is_reused and author.history.has_applied(author.call)):
+                changes.check()
+            with author.history.record_changes(author.call, changes.allowed) as needed:
+                changes.apply(needed)
+            summary.add(Section.REFUSED, changes.refused)
+            for reason in _REMEDIES.keys() & changes.refused.values():
+                NOTICES.add(_REMEDIES[reason])
+            summary.add(Section.NOT_DELETED, dict.fromkeys(changes.not_deleted))
+            summary.add_replaced(changes.replaced)
+        for warning, path in changes.doubts.items():
+            NOTICES.add(warning.format(escape_line(show_path(Path(path)))), key=warning + os.path.dirname(path))
+
+    def _has_unshared(self, stored: Sequence[Stored]) -> bool:
+        if (has_unshared := stored[0].entry.has_unshared) is not None:
+            return has_unshared
+        return self._layout.shared in _program.too_narrow
+
+
+def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:
+    """Download the changes of a finished task, if it has any."""
+    if observed := _list_observed(result):
+        with attribute_writes(None, ()):
+            _program.too_narrow.add(layout.shared)
+            _program.summary.add(Section.UNSHARED, dict.fromkeys(observed))
+    try:
+        output = find_output(result)
+    except SwarmError:  # the call has failed without a report, and its error says so
+        return None
+    if output is None or output.changes is None:
+        return None
+    return Returned(client, result.task, output.changes, layout)
+
+
+def _list_observed(result: Result) -> list[str]:
+    """Return the unshared outputs that a task's report has."""
+    report = read_environment(result)
+    names = [name for kind, name in (report.observations if report else ()) if kind == Kind.WRITTEN]
+    return [os.path.expanduser(name) for name in names if not name.startswith(TEMPORARY) and "\0" not in name]
+
+
+def _read_names(change: Stored) -> list[str]:
+    entry = replace(change.entry, size_bytes=min(change.entry.size_bytes, _MAX_NAMES_BYTES))
+    return os.fsdecode(b"".join(change._replace(entry=entry).read())).split("\0")
+
+
+def _keep_deleted(top: str) -> None:
+    """Keep what the program deletes once an output is missing. It may believe that its calls have archived that."""
+    if not _program.summary.has_missing_outputs:
+        return
+    with attribute_writes(None, ()):
+        files = [Path(top)] if os.path.isfile(top) else Path(top).rglob("*")
+        paths = [str(file) for file in files if file.is_file() and not file.is_symlink()]
+        for path in paths:
+            _program.kept.keep_replaced(path, path)
+        _program.summary.add(Section.RESCUED, dict.fromkeys(paths))
+
+
+def _discard(archive: IO[bytes]) -> None:
+    with contextlib.suppress(OSError):  # the disk is full
+        archive.close()
+
+
+def _summarize(pid: int) -> None:
+    if pid != os.getpid():
+        return
+    _program.summary.show()
+    if NOTICES.suggested_paths and hasattr(sys, "last_value"):  # a traceback has pushed the warning off the screen
+        options = []
+        for path, kinds in sorted(NOTICES.suggested_paths.items()):
+            options.append(f"--read {path}" if kinds == {Kind.PATH} else f"--files {path}")
+        NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {' '.join(options)}")
+
+
+BEFORE_DELETION.append(_keep_deleted)
+atexit.register(_summarize, os.getpid())

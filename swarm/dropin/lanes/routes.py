@@ -1,0 +1,179 @@
+"""The routes of pickled calls. Their results and exceptions look like those of the standard pools."""
+
+from __future__ import annotations
+
+import pickle
+import traceback
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures.process import BrokenProcessPool
+from typing import Any, Final
+
+import attrs
+
+from swarm.api.results import Result
+from swarm.content.call_reports import Raised, Report, decode_report
+from swarm.content.calls import CODE_KIND, LOCAL_KIND
+from swarm.content.dropin_format import ERROR
+from swarm.content.layout import Layout
+from swarm.dropin.encoding.errors import restore_exception
+from swarm.dropin.encoding.results import unpack_result
+from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.lanes.returned_files import Author, receive_changes
+from swarm.dropin.notices import NOTICES
+from swarm.errors import MalformedInput, SwarmError, TaskError
+from swarm.formatting.terminal import escape_line
+from swarm.model import Cid, Reason, Status
+from swarm.pool.bundles import read_environment
+from swarm.pool.futures import CallFuture, force_cancel, succeed
+from swarm.pool.routes import UNREADABLE, LocalRoute, Route
+from swarm.pool.sent_code import SentRoute
+from swarm.privacy.variables import Variables
+
+__all__: list[str] = []
+
+
+class PickledRoute(Route):
+    """What both routes have in common. See ``unpack_result`` for the attributes."""
+
+    __slots__ = ()
+    own_modules: Collection[str] = ()
+    may_pickle = True
+
+    def find_missed_variable(self, _result: Result, /) -> str | None:
+        """Return a withheld variable that a task has looked for. Its result then does not count."""
+
+    def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
+        if result.status is Status.CANCELLED:
+            force_cancel(future)
+        else:
+            succeed(future, result)
+
+    def _unpack(self, packed: object) -> object:
+        return unpack_result(packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads)
+
+    def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> Any:
+        if result.reason == Reason.EXECUTOR_ERROR and report.error is not None:
+            return restore_exception(result, report, unpack=self._unpack)
+        return super()._build_error(result, report, escapes_text=escapes_text)
+
+
+@attrs.frozen(kw_only=True)
+class LocalPickledRoute(PickledRoute, LocalRoute):
+    kind: str = LOCAL_KIND
+
+
+@attrs.frozen(kw_only=True)
+class SentPickledRoute(PickledRoute, SentRoute):
+    confirms_errors = True
+    kind: str = CODE_KIND
+    relay: OutputRelay
+    layout: Layout = attrs.field(eq=False)
+    own_modules: Collection[str]
+    may_pickle: bool
+    variables: Variables
+
+    def find_missed_variable(self, result: Result) -> str | None:
+        if not (self.variables.secret or self.variables.private):
+            return None
+        report = read_environment(result)
+        failure = "" if result.status is Status.COMPLETED else result.detail or ""
+        return self.variables.find_missed(() if report is None else report.observations, failure)
+
+    def review(self, result: Result) -> bool:
+        """Inspect a result, unless it does not count."""
+        return self.find_missed_variable(result) is None and SentRoute.review(self, result)
+
+
+class Outcomes:
+    """The outcomes of the calls of a finished task.
+
+    Attributes:
+        count: The number of calls that ran. It is 0 if the task has failed as a whole, with one error for all calls.
+        took_s: The time that they took, if it is known.
+    """
+
+    def __init__(self, route: PickledRoute, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        self.result: Final = result
+        self.count = 0
+        self.took_s: float | None = None
+        self._route: Final = route
+        self._entries: list[Any] = []
+        self._error: BaseException | None = None
+        if result.status is Status.COMPLETED:
+            self._decode(stream)
+        else:
+            self._error = route.read_failure(result)
+            if result.reason == Reason.EXECUTOR_ERROR and decode_report(result.report).error is not None:
+                self.count = 1
+        self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
+        self._files = None
+        if isinstance(route, SentPickledRoute) and route.layout.shared:
+            self._files = receive_changes(route.relay.client, result, route.layout)
+
+    def read(self, index: int, author: Author) -> tuple[bool, Any]:
+        """Write a call's output and files. Return whether it has succeeded, and its value or exception."""
+        if self._output is not None:
+            self._output.write(index)
+        error = self._error
+        if self._files is not None:
+            try:
+                self._files.apply(index, self._route.name, author)
+            except SwarmError as exc:
+                exc.__context__ = error
+                exc.__suppress_context__ = False
+                error = exc.with_traceback(None)
+        if error is None:
+            try:
+                if (raised := _read_raised(self._entries[index])) is None:
+                    return True, self._route._unpack(self._entries[index])
+                error = restore_exception(self.result, Report(raised), unpack=self._route._unpack)
+            except SystemExit:
+                error = BrokenProcessPool("unpickling the result called sys.exit()")
+            except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
+                error = self._describe_unreadable(exc)
+        # The program would not have had such a failure by itself, and it may ignore exceptions.
+        if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):
+            name = self._route.name
+            cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
+            if isinstance(error, SwarmError) and error.hint:
+                cause = escape_line(str(error)) + f"\n{error.hint}"
+            NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
+        return False, error
+
+    def has_value(self, index: int) -> bool:
+        return index < len(self._entries) and _read_raised(self._entries[index]) is None
+
+    def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:
+        """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""
+        if isinstance(self._route, SentPickledRoute):
+            for index, raised in enumerate(map(_read_raised, self._entries)):
+                if raised is not None and (has_new_packages or _is_import_error(raised)):
+                    yield index
+
+    def _decode(self, stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        try:
+            entries = self._route._read_value(self.result, stream)
+        except MalformedInput as exc:
+            self._error = self._describe_unreadable(exc)
+            return
+        if type(entries) is not list or not entries or self.result.manifest is None:
+            self._error = self._describe_unreadable("it is not a list of results")
+            return
+        self._entries = entries
+        self.count = len(entries)
+        self.took_s = self.result.manifest.outcomes[0].took_s
+
+    def _describe_unreadable(self, cause: object) -> TaskError:
+        message = f"the result cannot be read: {escape_line(str(cause))}"
+        return TaskError(self._route.name, self.result.task, UNREADABLE, message)
+
+
+def _read_raised(entry: object) -> Raised | None:
+    if type(entry) is dict and len(entry) == 1 and type(entry.get(ERROR)) is str:
+        return decode_report(entry[ERROR]).error
+    return None
+
+
+def _is_import_error(raised: Raised | None) -> bool:
+    return raised is not None and (("builtins", "ImportError") in raised.classes or _is_import_error(raised.cause))

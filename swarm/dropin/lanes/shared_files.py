@@ -1,0 +1,165 @@
+"""The shared files of one job: the version that each call sees."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import sys
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from swarm.content.call_values import InputFile
+from swarm.content.file_archive import Action, Entry, Stored
+from swarm.content.manifest import ContentRef
+from swarm.dropin.files.listing import DIRECTORY, Stamp
+from swarm.dropin.files.snapshot import Snapshot, decide_files
+from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.notices import MAX_LISTED, NOTICES
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import number_of
+from swarm.formatting.paths import show_path
+from swarm.formatting.sizes import format_bytes
+from swarm.formatting.terminal import is_terminal
+from swarm.jobs.runner import Run
+from swarm.privacy.files import Decision, describe_decisions
+from swarm.privacy.known import list_secrets
+from swarm.privacy.names import CREDENTIALS, KEY
+
+__all__: list[str] = []
+
+#: Each process keeps the updates in memory. Beyond these limits, calls get a new snapshot, and so new processes.
+_MAX_UPDATED_PATHS: Final = 500
+_MAX_UPDATED_BYTES: Final = 32_000_000
+#: Each call names all updates, so further ones are merged with those that are no larger.
+_UNMERGED_UPDATES: Final = 4
+_MAX_INLINE_BYTES: Final = 2048
+_READ_ATTEMPTS: Final = 3
+
+#: A program may have many pools and snapshots, and names each file once.
+_announced: Final[set[tuple[str, Decision]]] = set()
+
+
+class Version(NamedTuple):
+    """The files that a call sees."""
+
+    snapshot: ContentRef | None = None
+    updates: tuple[bytes | InputFile, ...] = ()
+
+
+class _Update(NamedTuple):
+    paths: frozenset[str]
+    size_bytes: int
+    source: bytes | InputFile
+
+
+class Sender:
+    """The sender of the files. ``list_code`` returns those of the bundle, which has given its own notices."""
+
+    def __init__(self, tracker: Tracker, run: Run, list_code: Callable[[], Iterable[Path]]) -> None:
+        self._list_code: Final = list_code
+        self._tracker: Final = tracker
+        self._run: Final = run
+        self._version: Version | None = None
+        self._updates: list[_Update] = []
+
+    def send(self, changed: Collection[str]) -> Version:
+        """Send the changes that the tracker has found, and return the new version."""
+        if self._version is not None and not changed:
+            return self._version
+        snapshot = None if self._version is None else self._version.snapshot
+        self._version = None  # after an error, everything is sent again
+        if snapshot is None or not self._add_update(frozenset(changed)):
+            self._updates = []
+            snapshot = self._send_snapshot()
+        self._version = Version(snapshot, tuple(update.source for update in self._updates))
+        return self._version
+
+    def _add_update(self, paths: frozenset[str]) -> bool:
+        while len(self._updates) >= _UNMERGED_UPDATES and len(self._updates[-1].paths) <= 2 * len(paths):
+            paths |= self._updates.pop().paths
+        self._updates = [update for update in self._updates if not update.paths <= paths]
+        stamps = self._tracker.stamps
+        size_bytes = sum(stamps[path].size_bytes for path in paths if path in stamps)
+        if len(paths) + sum(len(update.paths) for update in self._updates) > _MAX_UPDATED_PATHS:
+            return False
+        if size_bytes + sum(update.size_bytes for update in self._updates) > _MAX_UPDATED_BYTES:
+            return False
+        try:
+            data = self._pack(paths)
+        except OSError:  # a file has changed again
+            return False
+        source: bytes | InputFile = data
+        if len(data) > _MAX_INLINE_BYTES:
+            ref = self._run.client.upload_input(self._run.job, data)
+            source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="update")
+        self._updates.append(_Update(paths, size_bytes, source))
+        return True
+
+    def _pack(self, paths: Collection[str]) -> bytes:
+        stamps = {path: self._tracker.stamps[path] for path in paths if path in self._tracker.stamps}
+        decisions = decide_files(stamps, self._tracker.layout.shared, list_secrets())
+        self._announce_decisions(decisions)
+        sent = stamps.keys() - _list_withheld(decisions)
+        archive = io.BytesIO()
+        for path in sorted(paths):
+            entry = stamps[path].build_entry(path) if path in sent else Entry(os.fsencode(path), Action.DELETE)
+            Stored(entry, path).write_to(archive)
+        return archive.getvalue()
+
+    def _send_snapshot(self) -> ContentRef:
+        tracker = self._tracker
+        for _ in range(_READ_ATTEMPTS):
+            try:
+                with _show_progress() as report:
+                    snapshot = Snapshot(tracker.layout.shared, tracker.stamps, report)
+                _announce_total(tracker.layout.shared, tracker.stamps, _list_withheld(snapshot.decisions))
+                withheld = {path: Decision(False, reason) for path, reason in tracker.withheld.items()}
+                self._announce_decisions(withheld | snapshot.decisions)
+                with _show_progress() as report:
+                    return snapshot.upload(self._run.client, self._run.job, report)
+            except OSError as exc:
+                error = exc
+                tracker.list_all()
+        raise ConfigurationError(f"the shared files cannot be sent: {error}", hint="share only files that are complete")
+
+    def _announce_decisions(self, decisions: Mapping[str, Decision]) -> None:
+        code = set(self._list_code())
+        new = {Path(path): one for path, one in decisions.items() if (path, one) not in _announced}
+        _announced.update(decisions.items())
+        for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
+            NOTICES.add(message)
+        if any(one.reason in (CREDENTIALS, KEY) and not one.is_sent for path, one in new.items() if path.is_file()):
+            NOTICES.add("To send such a file, name it by itself, as in: --read FILE")
+
+
+def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
+    return {path for path, decision in decisions.items() if not decision.is_sent}
+
+
+def _announce_total(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Collection[str]) -> None:
+    sizes = [stamp.size_bytes for path, stamp in stamps.items() if stamp is not DIRECTORY and path not in withheld]
+    names = [show_path(Path(root)) + ("" if os.path.exists(root) else " (does not exist yet)") for root in roots]
+    files = number_of(len(sizes), "file", grouped=True)
+    NOTICES.add(f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(names))}", key=f"files {roots}")
+
+
+@contextlib.contextmanager
+def _show_progress() -> Iterator[Callable[[str, int, int], None]]:
+    is_redrawn = is_terminal(sys.stderr)
+    started_at = shown_at = time.monotonic()
+
+    def report(activity: str, done_bytes: int, total_bytes: int) -> None:
+        nonlocal shown_at
+        if time.monotonic() - shown_at > (1 if is_redrawn else 15):
+            shown_at = time.monotonic()
+            line = f"{activity} files: {format_bytes(min(done_bytes, total_bytes))} of {format_bytes(total_bytes)}"
+            sys.stderr.write(f"\r{line}\x1b[K" if is_redrawn else f"{line}\n")
+
+    try:
+        yield report
+    finally:
+        if is_redrawn and shown_at > started_at:
+            sys.stderr.write("\r\x1b[K")

@@ -1,0 +1,108 @@
+"""The process that holds a program's clients. It cancels the jobs of a program that is killed."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import pickle
+import socket
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import psutil
+
+from swarm.client import Client
+from swarm.dropin.launcher.budget import Budget
+from swarm.dropin.launcher.progress import Progress
+from swarm.dropin.launcher.proxy import Reply, send
+from swarm.jobs.runner import cancel_job
+from swarm.model import JobId
+from swarm.pool import connections
+
+__all__: list[str] = []
+
+_CHECK_INTERVAL_S: Final = 0.2
+
+
+class Broker:
+    """The server of one program. It is its own first object, with the functions of ``swarm.pool.connections``."""
+
+    def __init__(self, *, is_local: bool, budget_wei: int | None) -> None:
+        self._budget: Final = Budget(budget_wei)
+        self._is_local: Final = is_local
+        self._objects: Final[dict[int, Any]] = {0: self}
+        self._numbers: Final = itertools.count(1)
+        self._open_jobs: Final[dict[JobId, Client]] = {}
+        self._progress: Final = Progress()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(connections, name)
+
+    def has_login(self, environment: Mapping[str, str]) -> bool:
+        self._progress.is_local = self._is_local or not connections.has_login(environment)
+        return not self._progress.is_local
+
+    def report_calls(self, job: JobId, finished: int, submitted: int) -> None:
+        self._progress.set_calls(job, finished, submitted)
+
+    def finish(self, *, has_failed: bool) -> None:
+        self._progress.summarize(has_failed=has_failed)
+
+    def run(self, listener: socket.socket, program: psutil.Process) -> None:
+        """Serve requests until the program has ended."""
+        threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
+        with contextlib.suppress(psutil.NoSuchProcess):
+            while program.is_running() and (status := program.status()) != psutil.STATUS_ZOMBIE:
+                self._progress.draw(is_visible=status != psutil.STATUS_STOPPED)
+                time.sleep(_CHECK_INTERVAL_S)
+        self._progress.draw(is_visible=False)
+        for job, client in list(self._open_jobs.items()):
+            cancel_job(client, job)
+        for client in list(self._objects.values())[1:]:
+            client.close()
+
+    def _accept(self, listener: socket.socket) -> None:
+        while True:
+            threading.Thread(target=self._serve, args=(listener.accept()[0],), daemon=True).start()
+
+    def _serve(self, connection: socket.socket) -> None:
+        with connection, connection.makefile("rb") as file, contextlib.suppress(OSError):  # the program has hung up
+            try:
+                for message in self._respond(*pickle.load(file)):  # noqa: S301 -- see swarm.dropin.launcher.proxy
+                    send(connection, message)
+            except Exception as exc:  # noqa: BLE001 -- the program raises it
+                send(connection, (Reply.ERROR, exc))
+
+    def _respond(self, number: int, name: str, args: Any, kwargs: Any) -> Iterator[tuple[Reply, object]]:
+        target = self._objects[number]
+        value: Any
+        if name == "submit":
+            value = self._budget.submit(target, args[0], kwargs["job"])
+        else:
+            value = getattr(target, name)(*args, **kwargs)
+        self._record(target, name, args, value)
+        if isinstance(value, Client):
+            number = next(self._numbers)
+            self._objects[number] = value
+            yield Reply.OBJECT, number
+        elif isinstance(value, Iterator):
+            yield Reply.ITERATOR, None
+            for item in value:
+                if name == "as_completed":
+                    self._progress.add_result(args[0], item)
+                yield Reply.VALUE, item
+            yield Reply.END, None
+        else:
+            yield Reply.VALUE, value
+
+    def _record(self, client: Client, method: str, args: Any, value: Any) -> None:
+        if method == "open_job":
+            self._open_jobs[value] = client
+        elif method == "submit":
+            self._progress.add_tasks(value.job, len(value.tasks), str(args[0][0].spec.get("function")))
+        elif method in ("close_job", "cancel_job"):
+            self._open_jobs.pop(args[0], None)
+            self._budget.end_job(client, args[0])
+            self._progress.end_job(args[0])

@@ -1,0 +1,125 @@
+"""The output of ``swarm python --dry-run``. It comes from the program's interpreter, which knows the packages."""
+
+from __future__ import annotations
+
+import ast
+import os
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, NoReturn
+
+from swarm.code.packing import Project, collect_project
+from swarm.content.calls import Location
+from swarm.content.layout import Layout
+from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
+from swarm.dropin.files.rules import build_layout
+from swarm.dropin.files.snapshot import check_size, decide_files
+from swarm.dropin.options import Options, parse_options
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import format_list, number_of
+from swarm.formatting.paths import show_path
+from swarm.formatting.sizes import format_bytes
+from swarm.functions.imports import Module, list_imported_names, resolve_import
+from swarm.privacy.files import Decision, describe_decisions
+from swarm.privacy.known import is_dotenv, list_secrets, list_settings
+from swarm.privacy.pickles import SecretCheck
+from swarm.privacy.variables import Variables, list_variables, list_words
+
+__all__: list[str] = []
+
+
+def list_and_exit(options: Mapping[str, Any]) -> NoReturn:
+    code = 0
+    try:
+        for section in _describe(parse_options(**options)):
+            sys.stdout.write(f"{section}\n")
+        sys.stdout.flush()
+    except BrokenPipeError:
+        pass
+    except (ConfigurationError, OSError) as exc:
+        sys.stderr.write("\n       ".join([f"error: {exc}", *getattr(exc, "__notes__", ())]) + "\n")
+        code = 2
+    os._exit(code)  # Python is still starting, and would treat SystemExit as a crash
+
+
+def _describe(options: Options) -> Iterator[str]:
+    main = _find_main()
+    layout = build_layout(options.files, options.read)
+    names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
+    project = collect_project([Location(name, "") for name in names], (), main.file, partial(is_shared, layout))
+    yield from _describe_code(main, project)
+    yield from _describe_paths(layout)
+    if layout.shared:
+        yield from _describe_files(layout, project)
+    yield from _describe_variables(layout, options.variables, main, project)
+    yield "Nothing was sent, and the program did not run."
+
+
+def _describe_code(main: Module, project: Project) -> Iterator[str]:
+    files = [f"{show_path(main.file)} (only functions and globals)", *sorted(map(show_path, project.files.values()))]
+    yield _list("Code, as far as calls use it:", files)
+    if packages := project.dependencies.lock.packages:
+        yield _list("Packages, which workers install:", [f"{one.name} {one.version}" for one in packages])
+    yield from project.warnings
+
+
+def _find_main() -> Module:
+    if sys.argv[0] == "-m":
+        sys.path.insert(0, os.getcwd())
+        name = sys.orig_argv[-len(sys.argv)].removeprefix("-m")
+        if modules := list(resolve_import(f"{name}.__main__")):
+            return modules[-1]
+    elif (file := Path(sys.argv[0]).resolve()).is_file():
+        sys.path.insert(0, str(file.parent))
+        return Module("__main__", file, Path(file.name))
+    raise ConfigurationError("--dry-run needs an existing script or module")
+
+
+def _describe_paths(layout: Layout) -> Iterator[str]:
+    if not layout.shared:
+        yield "No files are shared. To share a directory, add --read PATH or --files PATH."
+    for heading, paths in (("Calls may only read:", layout.read_only), ("Calls may read and write:", layout.writable)):
+        if paths:
+            yield _list(heading, [show_path(Path(path)) for path in paths])
+
+
+def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
+    """Describe the shared files. The notices of the code cover those that belong to it."""
+    listing = Listing(layout, layout.shared)
+    check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
+    decisions = {path: Decision(False, reason) for path, reason in listing.withheld.items()}
+    decisions |= decide_files(listing.stamps, layout.shared, list_secrets())
+    sizes = {
+        path: stamp.size_bytes
+        for path, stamp in sorted(listing.stamps.items())
+        if stamp is not DIRECTORY and (path not in decisions or decisions[path].is_sent)
+    }
+    lines = [f"{show_path(Path(path))} ({format_bytes(size_bytes)})" for path, size_bytes in sizes.items()]
+    lines += [f"{show_path(Path(path))} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
+    yield _list(f"{number_of(len(sizes), 'shared file', grouped=True)} ({format_bytes(sum(sizes.values()))}):", lines)
+    code = set(project.files.values())
+    others = {Path(path): decision for path, decision in decisions.items() if Path(path) not in code}
+    yield from describe_decisions(others, len(others))
+
+
+def _describe_variables(layout: Layout, named: Sequence[str], main: Module, project: Project) -> Iterator[str]:
+    """Describe what would happen to the variables of each dotenv file, if the program loaded it."""
+    script_words = list_words(ast.unparse(main.parse()))
+    settings = list_settings(main.file, *project.files.values())
+    for file in dict.fromkeys(one.file for one in settings if is_dotenv(one.file)):
+        values = {one.name: one.value for one in settings if one.file == file}
+        variables = Variables(list_variables(named, values), named, layout.shared, settings, SecretCheck(named))
+        variables.add_words(project.list_words())
+        fates = dict.fromkeys(values, "stays here") | dict.fromkeys(variables.sent, "is sent")
+        for name in variables.withheld & variables.private:
+            if name.upper() in script_words:
+                fates[name] = "is sent if the code of a call names it"
+        lines = [f"{name} {fate}" for name, fate in sorted(fates.items())]
+        yield _list(f"Environment variables, if the program loads {show_path(file)}:", lines)
+        yield "A value can still leave inside a global or an argument. The pool then names it."
+
+
+def _list(heading: str, lines: Sequence[str]) -> str:
+    return format_list(heading, lines, len(lines))

@@ -1,0 +1,100 @@
+"""The replacement of the standard pools in the program's process."""
+
+from __future__ import annotations
+
+import atexit
+import concurrent.futures
+import inspect
+import logging
+import multiprocessing.pool
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
+from typing import Any, cast
+
+from swarm.dropin.executor import ProcessPoolExecutor
+from swarm.dropin.guest.runner import is_child
+from swarm.dropin.lanes.places import INTERPRETER_VARIABLES
+from swarm.dropin.launcher.dry_run import list_and_exit
+from swarm.dropin.launcher.proxy import Proxy
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.options import DEFAULTS, parse_options
+from swarm.dropin.process_pool import Pool
+from swarm.pool.executor import close_in_process
+from swarm.pool.swarms import replace_connections
+
+__all__: list[str] = []
+
+# Cache the limits of these options. Reading them needs an import within msgspec, which is hidden once the program runs.
+parse_options(name="name", labels=["label"])
+
+
+def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> None:
+    """Send the calls of all pools to the swarm.
+
+    Args:
+        launch: What ``swarm python`` has passed.
+        variables: The environment variables that have loaded this module.
+    """
+    if "SWARM_LAUNCH_CHILD" in os.environ:  # a process of the local swarm needs only the modules
+        return
+    if "address" not in launch:
+        list_and_exit(launch["options"])
+    INTERPRETER_VARIABLES.update(variables, SWARM_LAUNCH_CHILD="1")
+    DEFAULTS.update(launch["options"])
+    broker = Proxy(launch["address"], 0)
+    replace_connections(broker)
+    _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
+    _replace_class(multiprocessing.pool.Pool, Pool)
+    sys.meta_path.insert(0, _JoblibFinder())
+    _detach_logger(logging.getLogger("swarm.pool"))
+    atexit.register(close_in_process, os.getpid(), lambda: broker.finish(has_failed=hasattr(sys, "last_value")))
+
+
+def _replace_class(standard: Any, replacement: type) -> None:
+    """Make a class create instances of its replacement. It keeps its names, so subclasses and pickles still work."""
+
+    def create(kind: type, *_args: object, **_kwargs: object) -> object:
+        if is_child() or issubclass(kind, replacement | multiprocessing.pool.ThreadPool):
+            return object.__new__(kind)
+        if kind is not standard:
+            NOTICES.add(f"{kind.__qualname__} runs on this machine, because it is a subclass of {standard.__name__}.")
+        return object.__new__(replacement if kind is standard else kind)
+
+    create.__signature__ = inspect.signature(standard.__init__)  # type: ignore[attr-defined]
+    standard.__new__ = staticmethod(create)
+
+
+def _detach_logger(logger: logging.Logger) -> None:
+    """Print a logger's warnings, whatever the program does with its own logs."""
+    del logger.manager.loggerDict[logger.name]
+    vars(logger)["manager"] = logging.Manager(logging.root)
+    logger.propagate = False
+    logger.setLevel(logging.WARNING)
+    logger.addHandler(logging.StreamHandler())
+
+
+def _create_backend(**options: Any) -> object:
+    from swarm.dropin.joblib_backend import SwarmBackend  # it needs the program's joblib
+
+    return SwarmBackend(**options)
+
+
+class _JoblibFinder:
+    """An import hook that replaces joblib's backends for processes."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, _target: object = None) -> ModuleSpec | None:
+        spec: Any = PathFinder.find_spec(name, path) if name == "joblib" else None
+        if spec is None or spec.loader is None:
+            return None
+        run_module = spec.loader.exec_module
+
+        def run_and_replace(joblib: ModuleType) -> None:
+            run_module(joblib)
+            for replaced in ("loky", "multiprocessing", "swarm"):
+                joblib.register_parallel_backend(replaced, _create_backend)
+
+        spec.loader.exec_module = run_and_replace
+        return cast(ModuleSpec, spec)

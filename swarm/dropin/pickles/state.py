@@ -1,0 +1,445 @@
+"""The search for the globals that calls use, on the caller.
+
+They travel in *layers*, which each process loads once and in order. A call that uses further globals adds a layer.
+Workers get the main module only through these. They import the program's other modules, and then replace their globals.
+"""
+
+from __future__ import annotations
+
+import ast
+import collections
+import contextlib
+import dis
+import enum
+import functools
+import hashlib
+import importlib.util
+import io
+import re
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Executor
+from multiprocessing.pool import Pool
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from swarm.dropin.encoding import library_options
+from swarm.dropin.encoding.pickling import (
+    MAIN,
+    Pickled,
+    Pickler,
+    digest_inherited,
+    find_main_name,
+    is_definition,
+    remove_volatile,
+)
+from swarm.dropin.guest import runner
+from swarm.dropin.pickles.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable, is_own_file
+from swarm.errors import ConfigurationError
+from swarm.functions.distributions import SITE_DIRECTORIES
+from swarm.functions.imports import identify
+from swarm.functions.source import is_main_guard, list_assigned
+from swarm.privacy.source import describe_function, describe_strings
+from swarm.privacy.variables import list_words
+
+__all__: list[str] = []
+
+_GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"})
+#: With these, code can reach any global of its own module, or of another.
+_OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
+#: A variable in a query of pandas.
+_QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
+_ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
+#: Beyond this, the pickle of a class or a function has data rather than code.
+_MAX_DEFINITION_BYTES: Final = 1_000_000
+_SCRIPT: Final = "the top level of the script"
+
+
+class Global(NamedTuple):
+    """A global of one of the program's modules, or an attribute of a class or function there."""
+
+    module: str
+    name: str
+
+    def __str__(self) -> str:
+        return self.name if self.module == MAIN else f"{self.module}.{self.name}"
+
+
+class Layer(NamedTuple):
+    """Pickled steps for ``runner``, the names of the values in them, and the names of those that cannot be pickled."""
+
+    data: bytes
+    sent: list[str]
+    imported: list[str]
+
+
+class State:
+    """The globals of the program's own modules, as they are bound when this is created.
+
+    Args:
+        check: Gets each pickle with a description, and raises an exception if it must not be sent.
+        has_options: Processes also get the options of libraries.
+
+    Attributes:
+        modules: The modules that a process needs for the pickles so far.
+        own_modules: Those of them that belong to the program.
+        names: The names that occur in the program's code among them.
+        words: Its words, in capitals, including those in strings.
+        fingerprints: The digest of each value that they use, by its description.
+        generators: The globals among those that generate random numbers.
+    """
+
+    def __init__(self, check: Callable[[bytes, str], None], *, has_options: bool = True) -> None:
+        self.modules: Final[set[str]] = set()
+        self.own_modules: Final = {MAIN}
+        self.names: Final[set[str]] = set()
+        self.words: Final[set[str]] = set()
+        self.fingerprints: Final[dict[str, bytes]] = {}
+        self.generators: Final[set[str]] = set()
+        self._check: Final = check
+        self._namespaces: Final = {name: _copy_globals(name) for name in list(sys.modules) if _is_own(name)}
+        self._options: Final = library_options.read_options() if has_options else {}
+        self._line: Final = _find_main_line()
+        self._visited: Final[set[Global]] = set()
+        self._pending: Final[collections.deque[tuple[Global, object]]] = collections.deque()
+        self._scanned: Final[dict[int, object]] = {}
+        #: The modules whose attributes the code may read, and their submodules that it has been found to use.
+        self._referenced: Final[set[str]] = set()
+        self._submodules: Final[set[str]] = set()
+        self._is_complete = True
+        #: The globals of the main module that a process gets by running its statements.
+        self._unpicklable: Final[dict[str, object]] = {}
+        self._pickler: Final = Pickler(self._unpicklable)
+
+    def pickle_part(self, value: object, earlier: Sequence[Pickled] = ()) -> Pickled:
+        """Pickle a function or arguments, and note the globals that they use."""
+        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
+
+    def measure(self) -> tuple[int, ...]:
+        """Return a value that changes whenever a pickle needs something new."""
+        return len(self._visited), len(self.modules), len(self.names), len(self.words), len(self._referenced)
+
+    def release(self) -> None:
+        """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
+        for namespace in self._namespaces.values():
+            namespace.clear()
+        self._pending.clear()
+        self._scanned.clear()
+        self._unpicklable.clear()
+        self._pickler.clear_memo()
+
+    def pickle_step(self, function: Callable[..., None], *args: object) -> bytes:
+        """Return a part of the next layer that calls a function."""
+        return self._pickler.dumps((function, args))
+
+    def take_layer(self) -> Layer | None:
+        """Return the globals that the calls so far use, and that no earlier layer has.
+
+        Raises:
+            NeedsThisMachine: One of them is shared between processes, or cannot be made again.
+        """
+        values: dict[Global, object] = {}
+        failures: dict[Global, object] = {}
+        submodules: list[str] = []
+        while self._pending or not self._is_complete:
+            if self._pending:
+                key, value = self._pending.popleft()
+                (values if self._try_pickling(key, value) else failures)[key] = value
+            else:
+                submodules += self._follow_attributes()
+        if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
+            raise NeedsThisMachine(SHARED_MEMORY)
+        steps = [self.pickle_step(runner.import_submodule, name) for name in submodules]
+        steps += self._pickle_failures(failures)
+        # Loading a value may run its class's methods, which need the globals that were found after it.
+        data = [key for key, value in values.items() if _is_data(value)]
+        for key in (*(key for key, value in values.items() if not _is_data(value)), *reversed(data)):
+            steps.append(self.pickle_step(runner.set_global, *key, values[key]))
+        steps += self._pickle_options()
+        sent = [str(key) for key in data if not key.name.endswith("__")]
+        return Layer(b"".join(steps), sorted(sent), sorted(map(str, failures))) if steps else None
+
+    def digest_globals(self) -> None:
+        """Update ``fingerprints`` for a fork, which needs no layers."""
+        while self._pending or not self._is_complete:
+            if self._pending:
+                key, value = self._pending.popleft()
+                self.digest_value(_describe(key, value), value, self._list_known(key))
+            else:
+                list(self._follow_attributes())
+        list(self._pickle_options())
+
+    def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> None:
+        self.fingerprints[description] = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
+
+    def list_loaded(self) -> set[str]:
+        """Return the program's loaded modules, apart from the main one."""
+        return self._namespaces.keys() - {MAIN}
+
+    def add_fingerprint(self, description: str, data: bytes) -> None:
+        self.fingerprints[description] = hashlib.sha256(remove_volatile(data)).digest()
+
+    def _list_known(self, key: Global) -> Mapping[str, object]:
+        if key.module == MAIN:
+            return collections.ChainMap({key.name: None}, self._namespaces[MAIN])
+        return self._namespaces[MAIN]
+
+    def _pickle_options(self) -> Iterator[bytes]:
+        """Yield a step for each library when calls first use it, so that it cannot undo an initializer's work."""
+        for library in library_options.list_used(self._options, self.modules):
+            self.add_fingerprint(f"an option of {library}", ascii(self._options[library]).encode())
+            yield self.pickle_step(library_options.apply_options, library, self._options.pop(library))
+
+    def _try_pickling(self, key: Global, value: object) -> bool:
+        """Pickle a global by itself, to check it and to find what it uses."""
+        try:
+            data = Pickler(self._list_known(key), self._inspect).dumps(value)
+        except NeedsThisMachine as exc:
+            raise NeedsThisMachine(f"{exc} ({key})") from None
+        except ConfigurationError:  # it has a secret
+            raise
+        except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+            return False
+        self._check(data, f"the global {key}")
+        self._check(describe_strings({key.name: value}), f"the global {key}")
+        if not _is_data(value):  # a class's fields and a function's defaults are not in any code object
+            self.words.update(list_words(data[:_MAX_DEFINITION_BYTES].decode("ascii", "replace")))
+        self.add_fingerprint(_describe(key, value), data)
+        return True
+
+    def _pickle_failures(self, failures: Mapping[Global, object]) -> Iterator[bytes]:
+        """Yield the steps with which a process makes its own values of globals that cannot be pickled."""
+        in_main = {key.name: value for key, value in failures.items() if key.module == MAIN}
+        if in_main:
+            code = self._compile_script(set(in_main))
+            self._unpicklable.update(in_main)
+            step = self.pickle_step(runner.run_script, code)
+            self._check(step, _SCRIPT)
+            self.add_fingerprint("the start of the script", step)
+            yield step
+        for key, value in failures.items():
+            yield self.pickle_step(runner.check_global, *key, type(value).__qualname__)
+
+    def _compile_script(self, names: set[str]) -> CodeType:
+        """Compile the statements of the main module that had run, outside of its guard, and that set some globals."""
+        file = str(self._namespaces[MAIN].get("__file__"))
+        statements: list[ast.stmt] = []
+        with contextlib.suppress(OSError, SyntaxError):
+            statements = ast.parse(Path(file).read_bytes()).body
+        guarded = list_assigned(filter(is_main_guard, statements))
+        statements = [one for one in statements if (one.end_lineno or 0) < self._line and not is_main_guard(one)]
+        code = compile(ast.Module(statements, []), file, "exec", dont_inherit=True)
+        stored = {step.argval for step in dis.get_instructions(code) if step.opname in ("STORE_NAME", "STORE_GLOBAL")}
+        if missing := names - (stored - guarded):
+            raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
+        self.modules.update(_list_imports(code, self._namespaces[MAIN]))
+        self.names.update(code.co_names)
+        source = ast.unparse(ast.Module(statements, []))
+        self._check(source.encode(errors="replace"), _SCRIPT)
+        self.words.update(list_words(source))
+        return code
+
+    def _inspect(self, value: Any) -> None:
+        check_portable(value)
+        if issubclass(type(value), ModuleType):
+            self._refer_to(value.__name__)
+        elif is_definition(value):
+            self._add_module(getattr(value, "__module__", None))
+            if name := find_main_name(value, self._namespaces[MAIN]):
+                self._add_global(MAIN, name.partition(".")[0])
+            self._scan(value)
+        else:
+            self._add_module(type(value).__module__)
+
+    def _add_module(self, name: object) -> None:
+        if isinstance(name, str) and name != MAIN and name not in self.modules:
+            self.modules.add(name)
+            if _is_own(name):
+                self.own_modules.add(name)
+
+    def _refer_to(self, module: str) -> None:
+        self._add_module(module)
+        if module not in self._referenced:
+            self._referenced.add(module)
+            self._is_complete = False
+
+    def _add_global(self, module: str, name: str) -> None:
+        if name.startswith("__") and (module != MAIN or name in ("__builtins__", "__loader__", "__spec__")):
+            return
+        namespace = self._namespaces.get(module, {})
+        if name not in namespace:  # it was defined after the pool
+            namespace = vars(sys.modules[module])
+        if name in namespace:
+            self._add_value(Global(module, name), namespace[name])
+
+    def _add_value(self, key: Global, value: object) -> None:
+        if key not in self._visited:
+            self._visited.add(key)
+            if type(value).__name__ in ("Generator", "Random", "RandomState"):
+                self.generators.add(str(key))
+            self._pending.append((key, value))
+
+    def _scan(self, value: Any) -> None:
+        """Find the globals that a function or class of the program uses."""
+        identity = value.__code__ if type(value) is FunctionType and value.__module__ == MAIN else value
+        if id(identity) in self._scanned:
+            return
+        self._scanned[id(identity)] = identity
+        if type(value) is FunctionType and _is_own(module := value.__globals__.get("__name__", "")):
+            self._scan_code(value.__code__, module)
+            if module == MAIN:
+                self._check(describe_function(value), f"the global {value.__qualname__.partition('.')[0]}")
+        module = getattr(value, "__module__", None)
+        if module == MAIN and isinstance(value, type):
+            _check_class_hooks(value)
+        if module != MAIN and isinstance(module, str) and _is_own(module):  # it is pickled by name
+            self._scan_members(value, module)
+
+    def _scan_members(self, owner: Any, module: str) -> None:
+        self._add_module(module)
+        for name, member in _list_members(owner):
+            if is_definition(member) and not name:
+                self._scan(member)
+            elif name and "<" not in owner.__qualname__:
+                self._add_value(Global(module, f"{owner.__qualname__}.{name}"), member)
+
+    def _scan_code(self, code: CodeType, module: str) -> None:
+        namespace = vars(sys.modules[module])
+        names = _list_globals(code, namespace)
+        for name in names:
+            self._add_global(module, name)
+        # What a process stores must not be overwritten by a later layer, if the program binds the same name.
+        self._visited.update(
+            Global(module, one.argval) for one in dis.get_instructions(code) if one.opname == "STORE_GLOBAL"
+        )
+        if not _ATTRIBUTE_LOOKUPS.isdisjoint(code.co_names):
+            for other in map(namespace.get, names):
+                if type(other) is ModuleType and _is_own(other.__name__):
+                    self.names.update(vars(other))
+        for name in _list_imports(code, namespace):
+            self._refer_to(name)
+        self.names.update(code.co_names)
+        self._is_complete = False
+        texts = [*code.co_names]
+        for constant in code.co_consts:
+            if isinstance(constant, CodeType):
+                self._scan_code(constant, module)
+            elif isinstance(constant, str | bytes | tuple | frozenset):
+                texts.append(repr(constant))
+        self.words.update(list_words(" ".join(texts)))
+
+    def _follow_attributes(self) -> Iterator[str]:
+        """Add the attributes of own modules that the code names, and yield new submodules, such as ``scipy.stats``."""
+        self._is_complete = True
+        if "__subclasses__" in self.names:
+            for kind in [value for value in self._scanned.values() if isinstance(value, type)]:
+                subclasses: list[type] = type.__subclasses__(kind) if _is_own(kind.__module__) else []
+                for subclass in subclasses:
+                    self._add_module(subclass.__module__)
+                    self._add_global(subclass.__module__, subclass.__name__)
+        for module in sorted(self._referenced & sys.modules.keys()):
+            for name in sorted(self.names & vars(sys.modules[module]).keys()):
+                submodule = f"{module}.{name}"
+                if _is_own(module):
+                    self._add_global(module, name)
+                elif submodule in sys.modules and submodule not in self._submodules:
+                    self._submodules.add(submodule)
+                    self._refer_to(submodule)
+                    yield submodule
+
+
+def _copy_globals(module: str) -> dict[str, Any]:
+    """Copy a module's globals, apart from files. Those are never sent, and a copy would keep them from being closed."""
+    return {name: value for name, value in dict(vars(sys.modules[module])).items() if not is_own_file(value)}
+
+
+def _is_own(name: str) -> bool:
+    """Return whether a loaded module belongs to the program, rather than to Python or an installed package."""
+    module = sys.modules.get(name)
+    if name == MAIN or type(module) is not ModuleType:
+        return name == MAIN
+    return _is_own_module(name, module)
+
+
+@functools.cache
+def _is_own_module(name: str, module: ModuleType) -> bool:
+    spec = vars(module).get("__spec__")
+    if spec is None or spec.name != name or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):
+        return False
+    found = identify(name, spec)
+    return found is not None and found.distribution is None
+
+
+def _list_globals(code: CodeType, namespace: Mapping[str, Any]) -> list[str]:
+    """Return the globals that some code may use."""
+    names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_OPERATIONS]
+    if not _OWN_LOOKUPS.isdisjoint(names) or {"modules", "__name__"}.issubset(code.co_names):
+        return [name for name, value in namespace.items() if _is_usable(value)]
+    if not {"query", "eval"}.isdisjoint(code.co_names):
+        names += _QUERY_VARIABLE.findall(" ".join(text for text in code.co_consts if isinstance(text, str)))
+    return names
+
+
+def _is_usable(value: Any) -> bool:
+    """Return whether a fork could use a global. A script often has pools and closed files among them."""
+    if issubclass(type(value), io.IOBase):
+        return not value.closed
+    return not issubclass(type(value), Executor | Pool)
+
+
+def _check_class_hooks(kind: type) -> None:
+    """Raise ``NeedsThisMachine`` if unpickling a class would run the program's code, before the class is complete."""
+    hooks = [base.__init_subclass__ for base in kind.__mro__[1:]]
+    for hook in (*hooks, type(kind).__new__, type(kind).__init__):
+        if _is_own(getattr(hook, "__module__", None) or ""):
+            raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
+
+
+def _describe(key: Global, value: object) -> str:
+    return f"the global {key}" if _is_data(value) else f"the code of {key}"
+
+
+def _is_data(value: object) -> bool:
+    return not (is_definition(value) or issubclass(type(value), ModuleType))
+
+
+def _list_members(owner: Any) -> Iterator[tuple[str, object]]:
+    """Yield what a class or function holds. A member has a name if the program can have changed it."""
+    if isinstance(owner, type):
+        yield from (("", base) for base in owner.__bases__)
+    for cell in getattr(owner, "__closure__", None) or ():
+        with contextlib.suppress(ValueError):  # it is empty
+            yield "", cell.cell_contents
+    if type(owner) is FunctionType and not hasattr(owner, "__wrapped__"):
+        yield from ((name, getattr(owner, name)) for name in ("__defaults__", "__kwdefaults__") if getattr(owner, name))
+    yield from _list_attributes(owner)
+
+
+def _list_attributes(owner: Any) -> Iterator[tuple[str, object]]:
+    for name, member in list(getattr(owner, "__dict__", {}).items()):
+        if type(member) is FunctionType and member.__globals__ is vars(sys.modules[MAIN]):  # a replaced method
+            yield name, member
+        elif hasattr(type(member), "__get__"):
+            yield from (("", getattr(member, part, member)) for part in ("__func__", "fget", "fset", "func"))
+        elif not name.startswith(("__", "_abc_", "_field")) and not isinstance(owner, enum.EnumType):
+            yield name, member
+
+
+def _list_imports(code: CodeType, namespace: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the modules that the import statements of some code may name."""
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
+        if step.opname == "IMPORT_NAME":
+            with contextlib.suppress(ImportError):
+                name = importlib.util.resolve_name("." * level.argval + step.argval, namespace.get("__package__"))
+                yield from (name, *(f"{name}.{member}" for member in members.argval or ()))
+
+
+def _find_main_line() -> int:
+    """Return the line of the main module that is running."""
+    frame = sys._current_frames().get(threading.main_thread().ident or 0)
+    lines = [line for one, line in traceback.walk_stack(frame) if one.f_globals is vars(sys.modules[MAIN])]
+    return lines[-1] if lines else 0

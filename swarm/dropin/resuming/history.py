@@ -1,0 +1,304 @@
+"""The history of the shared files, over all runs of a journal. Its callers hold the files' lock.
+
+A call is valid if each file is as it was at the call's submission. An interrupted run has left later versions, so a
+file also counts as unchanged in two cases: only that run has changed it since, or reused calls are restoring it.
+A file that calls have read, and that the program has then replaced, has changed.
+"""
+
+from __future__ import annotations
+
+import bisect
+import collections
+import contextlib
+import itertools
+import math
+import operator
+import os
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
+from swarm.content.layout import find_root
+from swarm.dropin.files.listing import DIRECTORY, Stamp
+from swarm.dropin.files.writing import Conflict
+from swarm.dropin.resuming.journal import Journal
+from swarm.dropin.resuming.records import (
+    ABSENT,
+    NOT_A_FILE,
+    OUTSIDE,
+    PROGRAM,
+    RUN_SHIFT,
+    Changed,
+    Delivered,
+    Event,
+    Identity,
+    identify,
+)
+
+__all__: list[str] = []
+
+_POSITION: Final = operator.attrgetter("position")
+
+
+@attrs.define
+class _Comparison:
+    """The files that differ from those at a position, and those that must be compared again."""
+
+    position: int
+    unchecked: set[bytes]
+    differing: set[bytes] = attrs.field(factory=set)
+
+
+class History:
+    """The events of a journal, and of this run.
+
+    Attributes:
+        position: That of the next event.
+        overwritten: The files that valid calls saw, and that their program changed afterwards.
+    """
+
+    def __init__(self, journal: Journal, run: int, started_ns: int) -> None:
+        self.position = run << RUN_SHIFT
+        self.overwritten: Final[set[bytes]] = set()
+        self._start: Final = self.position
+        self._journal: Final = journal
+        self._started_ns: Final = started_ns
+        self._by_path: Final[dict[bytes, list[Event]]] = collections.defaultdict(list)
+        #: The author of each append that a file still has, by its offset.
+        self._appends: Final[dict[bytes, dict[int, int]]] = collections.defaultdict(dict)
+        self._earlier: Final = [event for one in journal.records if isinstance(one, Changed) for event in one.events]
+        self._earlier.sort(key=_POSITION)
+        self._by_author: Final[dict[int, list[Event]]] = collections.defaultdict(list)
+        for event in self._earlier:
+            self._index(event)
+            self._by_author[event.author].append(event)
+        #: The first position at which a call read each file, by the run and the checksum of the path.
+        self._first_reads: Final[dict[tuple[int, int], int]] = {}
+        for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
+            for checksum in record.read_files:
+                self._first_reads.setdefault((record.position >> RUN_SHIFT, checksum), record.position)
+        #: The changes that did not count because no call was known to have read the file, with the same keys.
+        self._unread: Final[dict[tuple[int, int], Event]] = {}
+        #: Those of them whose files have turned out to be inputs, by the run.
+        self._replaced_inputs: Final[dict[int, list[Event]]] = collections.defaultdict(list)
+        #: The offsets of the appends that this run has made or found, and the files to which it has appended.
+        self._claimed: Final[dict[bytes, set[int]]] = collections.defaultdict(set)
+        self._extended: Final[set[bytes]] = set()
+        #: The valid calls of earlier runs that have been submitted again, and the last of them to write each path.
+        self._repeated: Final[set[int]] = set()
+        self._restored: Final[dict[bytes, int]] = {}
+        #: The paths that the program has opened for writing, and those of them that have not been examined since.
+        self._own: Final[set[bytes]] = set()
+        self.opened: Final[set[bytes]] = set()
+        self._comparisons: Final[dict[int, _Comparison]] = {}
+        self._complete_interrupted()
+
+    def note_write(self, name: str) -> None:
+        path = os.fsencode(name)
+        if path not in self.opened:
+            self._own.add(path)
+            self.opened.add(path)
+            self._save([self._create(path, PROGRAM, None)])
+
+    def list_paths(self, roots: Sequence[str]) -> Iterator[str]:
+        return (path for path in map(os.fsdecode, self._by_path) if find_root(path, roots))
+
+    def observe(self, names: Iterable[str], stamps: Mapping[str, Stamp]) -> None:
+        """Record the changes to some paths, given a listing."""
+        events = []
+        for name in {*names, *map(os.fsdecode, self.opened)}:
+            path = os.fsencode(name)
+            identity = _identify_stamp(stamps.get(name))
+            known = self._by_path[path][-1].identity if path in self._by_path else ABSENT
+            if known is None or not known.has_stamp(identity):
+                if identity.changed_ns >= self._started_ns:
+                    identity = identify(path, 0)
+                events.append(self._create(path, PROGRAM if path in self._own else OUTSIDE, identity))
+            self._recheck(path)
+        self.opened.clear()
+        self._save(events)
+
+    def close(self) -> None:
+        """Record the last versions of the program's own files."""
+        events = []
+        for path in self._own:
+            identity = identify(path, math.inf)
+            last = self._by_path[path][-1]
+            if last.author == PROGRAM and not (last.identity and last.identity.has_stamp(identity)):
+                events.append(self._create(path, PROGRAM, identity))
+        self._save(events)
+
+    @contextlib.contextmanager
+    def record_changes(self, call: int, changes: Sequence[Stored]) -> Iterator[list[Stored]]:
+        """Record a call's changes around their application, and yield all but the appends that are already there."""
+        needed = [change for change in changes if not self._claim_append(call, change)]
+        events = []
+        for entry in (change.entry for change in needed):
+            offset = None
+            if entry.action is Action.APPEND:
+                offset = max(0, identify(entry.raw_path, math.inf).size_bytes)
+                self._claimed[entry.raw_path].add(offset)
+                self._extended.add(entry.raw_path)
+            events.append(self._create(entry.raw_path, call, None, offset))
+        self._save(events)
+        saved = None
+        try:
+            yield needed
+        except Conflict as exc:  # someone else has saved a file meanwhile, and a resumed run must notice that
+            saved = exc.args[0]
+            raise
+        finally:
+            events = []
+            for entry in (change.entry for change in changes):
+                identity = identify(entry.raw_path, math.inf if entry.action is Action.APPEND else 0)
+                events.append(self._create(entry.raw_path, OUTSIDE if entry.path == saved else call, identity))
+            self._save(events)
+
+    def list_repeated_appends(self) -> list[bytes]:
+        """Return the files that this run has appended to, and that also have appends which are not its calls'."""
+        return [path for path in self._extended if self._appends[path].keys() - self._claimed[path]]
+
+    def has_applied(self, call: int) -> bool:
+        return call in self._by_author
+
+    def set_repeated(self, call: int, *, is_repeated: bool) -> None:
+        """Say whether a call will have the same effects as in an earlier run, or those that it would have had."""
+        if is_repeated:
+            self._repeated.add(call)
+        else:
+            self._repeated.discard(call)
+        for event in self._by_author.get(call, ()):
+            self._restored[event.path] = call
+            if not is_repeated:
+                self._recheck(event.path)
+
+    def find_change(self, position: int, is_ignored: Callable[[bytes], bool]) -> bytes | None:
+        """Return a path that has changed since a position of an earlier run, if there is one."""
+        run = position >> RUN_SHIFT
+        if run not in self._comparisons:
+            self._comparisons[run] = _Comparison(position, set(self._by_path))
+        comparison = self._comparisons[run]
+        ends = sorted(bisect.bisect_left(self._earlier, one, key=_POSITION) for one in (position, comparison.position))
+        comparison.unchecked.update(event.path for event in self._earlier[ends[0] : ends[1]])
+        comparison.position = position
+        while comparison.unchecked:
+            path = comparison.unchecked.pop()
+            if self._is_unchanged(path, position) or is_ignored(path):
+                comparison.differing.discard(path)
+            else:
+                comparison.differing.add(path)
+        return next(iter(comparison.differing), None)
+
+    def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
+        """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
+        run = position >> RUN_SHIFT
+        for checksum in read_files:
+            event = self._unread.get((run, checksum))
+            if event is not None and position <= event.position:
+                self._replaced_inputs[run].append(self._unread.pop((run, checksum)))
+        return [event.path for event in self._replaced_inputs[run] if position <= event.position]
+
+    def _is_unchanged(self, path: bytes, position: int) -> bool:
+        events = self._by_path.get(path, [])
+        count = bisect.bisect_left(events, position, key=_POSITION)
+        if count == len(events):
+            return True
+        if path in self._restored:
+            return self._is_restored(events[:count], position, self._restored[path])
+        seen = events[count - 1].identity if count else ABSENT
+
+        def is_same(event: Event) -> bool:
+            return bool(seen and event.identity and seen.matches(event.identity))
+
+        if is_same(events[-1]):
+            return True
+        if events[-1].position >= self._start or any(
+            one.author == OUTSIDE and not is_same(one) for one in events[count:]
+        ):
+            return False
+        is_replaced = any(one.author == PROGRAM for one in events[count:])
+        changes_listing = ABSENT in (seen, events[-1].identity)
+        if is_replaced and self._was_read(position >> RUN_SHIFT, events[count], changes_listing=changes_listing):
+            return False
+        if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
+            self.overwritten.add(path)
+        return True
+
+    def _was_read(self, run: int, change: Event, *, changes_listing: bool) -> bool:
+        """Return whether a run's calls are known to have read a file before its change, and remember it if not."""
+        names = [change.path]
+        if changes_listing:
+            names.append(os.path.dirname(change.path) + b"/")
+        keys = [(run, zlib.crc32(name)) for name in names]
+        if any(self._first_reads.get(key, math.inf) <= change.position for key in keys):
+            return True
+        for key in keys:
+            self._unread[key] = max(change, self._unread.get(key, change), key=_POSITION)
+        return False
+
+    def _is_restored(self, before: Sequence[Event], position: int, writer: int) -> bool:
+        """Return whether the calls that had last changed a file before a position are all being repeated."""
+        authors = [event.author for event in reversed(before) if event.position >> RUN_SHIFT == position >> RUN_SHIFT]
+        calls = set(itertools.takewhile(lambda author: author >= 0, authors))
+        return self._repeated.issuperset({*calls, writer}) and (writer in calls or writer not in authors)
+
+    def _claim_append(self, call: int, change: Stored) -> bool:
+        """Return whether a change is an append that its file still has from an earlier run."""
+        entry = change.entry
+        if entry.action is not Action.APPEND:
+            return False
+        for event in self._by_author.get(call, ()):
+            if event.offset is not None and self._appends[entry.raw_path].get(event.offset) == call:
+                with contextlib.suppress(OSError):  # the file is shorter
+                    found = digest_pieces(read_file(entry.path, event.offset, entry.size_bytes))
+                    if found == digest_pieces(change.read()):
+                        self._claimed[entry.raw_path].add(event.offset)
+                        return True
+        return False
+
+    def _complete_interrupted(self) -> None:
+        """Record the versions that the previous run was writing when it was killed."""
+        completed = []
+        for path, events in self._by_path.items():
+            if events[-1].identity is None:
+                identity = identify(path, math.inf)
+                is_new = len(events) == 1 and events[0].author == PROGRAM
+                is_own = is_new or identity.changed_ns < self._journal.ended_ns
+                if is_own and identity.changed_ns < self._started_ns:
+                    completed.append(Event(events[-1].position, path, events[-1].author, identity))
+        self._save(completed)
+
+    def _create(self, path: bytes, author: int, identity: Identity | None, offset: int | None = None) -> Event:
+        if author in self._repeated:
+            self._restored[path] = author
+        else:
+            self._restored.pop(path, None)
+        self.position += 1
+        return Event(self.position - 1, path, author, identity, offset)
+
+    def _save(self, events: list[Event]) -> None:
+        if events:
+            self._journal.add(Changed(events))
+        for event in events:
+            self._index(event)
+
+    def _index(self, event: Event) -> None:
+        self._by_path[event.path].append(event)
+        if event.offset is not None:
+            self._appends[event.path][event.offset] = event.author
+        appends = self._appends.get(event.path)
+        while appends and event.identity is not None and next(reversed(appends)) >= event.identity.size_bytes:
+            appends.popitem()
+
+    def _recheck(self, path: bytes) -> None:
+        for comparison in self._comparisons.values():
+            comparison.unchecked.add(path)
+
+
+def _identify_stamp(stamp: Stamp | None) -> Identity:
+    if stamp is None:
+        return ABSENT
+    return NOT_A_FILE if stamp is DIRECTORY else Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns)

@@ -1,0 +1,183 @@
+"""The file in which a run of a program records its calls. A resumed run continues the file of the previous one."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import hashlib
+import logging
+import os
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from swarm.dropin.files.writing import KEPT_S, open_state_directory
+from swarm.dropin.resuming.records import Record, Started, append_record, read_records
+
+__all__: list[str] = []
+
+_SUFFIX: Final = ".journal"
+#: A file with this suffix exists from a run's first result until it ends without an exception.
+_UNFINISHED: Final = ".unfinished"
+#: A killed program may have written a file for this long after its last record.
+_LAST_WRITE_NS: Final = 10**9
+#: The limit on all journals that are not the latest of their command.
+MAX_OLD_BYTES: Final = 100_000_000
+
+_log = logging.getLogger("swarm.pool")
+
+
+class Journal:
+    """A locked journal. If it cannot be written, the program continues without it.
+
+    Args:
+        directory: The working directory in which the program started.
+        arguments: Those of ``python``.
+        is_resumed: Continue the latest journal of this command, or else an unfinished one of its script.
+
+    Attributes:
+        records: Those of the earlier runs.
+        ended_ns: The time until which they may have written files.
+        follows_unfinished: The previous run of this command did not finish, and is not being resumed.
+    """
+
+    def __init__(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
+        self.records: list[Record] = []
+        self.ended_ns = 0
+        self.follows_unfinished = False
+        self.path: Path | None = None
+        self._descriptor = -1
+        with self._survive_errors():
+            self._open(directory, arguments, is_resumed=is_resumed)
+
+    def add(self, record: Record) -> None:
+        if self.path is not None:
+            with self._survive_errors():
+                append_record(self._descriptor, record)
+
+    def mark(self, *, is_finished: bool) -> None:
+        if self.path is not None:
+            with contextlib.suppress(OSError):
+                if is_finished:
+                    self.path.with_suffix(_UNFINISHED).unlink()
+                else:
+                    self.path.with_suffix(_UNFINISHED).touch()
+
+    def discard(self) -> None:
+        if self.path is not None:
+            _delete(self.path)
+            self.path = None
+
+    def _open(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
+        folder = _open_folder(directory, arguments)
+        command = _name_command(directory, arguments)
+        ended = _list_ended(folder, command)
+        same = [path for path in ended if path.name.startswith(command)]
+        path = folder / f"{command}-{os.urandom(8).hex()}{_SUFFIX}"
+        if is_resumed and (previous := _choose_previous(ended, command)):
+            if not same:
+                _log.warning("Resuming an unfinished run of this script that had other arguments.")
+                previous.with_suffix(_UNFINISHED).rename(path.with_suffix(_UNFINISHED))
+                previous = previous.rename(path)
+            path = previous
+            self.ended_ns = path.stat().st_mtime_ns + _LAST_WRITE_NS
+            with path.open("r+b") as file:
+                self.records = list(read_records(file))
+                file.truncate(file.tell())
+        elif same:
+            self.follows_unfinished = same[0].with_suffix(_UNFINISHED).exists()
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
+        self.path = path
+        for old in same[1:]:
+            _delete(old)
+        with contextlib.suppress(OSError):  # this run's journal does not depend on it
+            _delete_old(folder.parent, own=path)
+
+    @contextlib.contextmanager
+    def _survive_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as exc:
+            self.discard()  # one with a gap could return stale results
+            _log.warning("This run cannot be resumed later, because its journal cannot be written:\n  %s", exc)
+
+
+def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
+    """Return the hash seed of the run that would be resumed."""
+    with contextlib.suppress(OSError):
+        command = _name_command(directory, arguments)
+        if path := _choose_previous(_list_ended(_open_folder(directory, arguments), command), command):
+            with path.open("rb") as file:
+                if isinstance(first := next(read_records(file), None), Started):
+                    return first.hash_seed
+    return None
+
+
+def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
+    script = next((argument for argument in arguments if not argument.startswith("-")), "")
+    folder = open_state_directory("runs") / _name([directory, os.path.normpath(os.path.join(directory, script))])
+    folder.mkdir(exist_ok=True)
+    os.utime(folder)  # another run may be deleting old folders
+    return folder
+
+
+def _list_ended(folder: Path, command: str) -> list[Path]:
+    """Return the journals that can be resumed: those of one command first, and then the latest."""
+    journals = _list_unlocked(folder.glob(f"*{_SUFFIX}"))
+    paths = [path for path, status in journals if status.st_size and not _has_expired(status)]
+    return sorted(paths, key=lambda path: not path.name.startswith(command))
+
+
+def _list_unlocked(paths: Iterable[Path]) -> list[tuple[Path, os.stat_result]]:
+    """Return the journals that no other program is writing, the latest first."""
+    journals = []
+    for path in paths:
+        with contextlib.suppress(OSError), path.open("rb") as file:
+            os.lockf(file.fileno(), os.F_TEST, 0)  # taking a lock could make a starting run lose its journal
+            journals.append((path, path.stat()))
+    return sorted(journals, key=lambda journal: journal[1].st_mtime_ns, reverse=True)
+
+
+def _has_expired(status: os.stat_result) -> bool:
+    return time.time() - status.st_mtime > KEPT_S
+
+
+def _delete_old(directory: Path, *, own: Path) -> None:
+    """Delete the journals that have expired, and the oldest of those beyond ``MAX_OLD_BYTES``."""
+    others = (path for path in directory.glob(f"*/*{_SUFFIX}") if path != own)  # closing it would release its lock
+    commands = set()
+    old_bytes = 0
+    for path, status in _list_unlocked(others):
+        command = (path.parent, path.name.partition("-")[0])
+        if _has_expired(status):
+            _delete(path)
+        elif command in commands:
+            old_bytes += status.st_size
+            if old_bytes > MAX_OLD_BYTES:
+                _delete(path)
+        elif status.st_size:
+            commands.add(command)
+    for folder in directory.iterdir():
+        with contextlib.suppress(OSError):  # it still has journals
+            if _has_expired(folder.stat()):
+                folder.rmdir()
+
+
+def _choose_previous(ended: Iterable[Path], command: str) -> Path | None:
+    return next((one for one in ended if one.name.startswith(command) or one.with_suffix(_UNFINISHED).exists()), None)
+
+
+def _delete(path: Path) -> None:
+    with contextlib.suppress(OSError):
+        path.unlink()
+        path.with_suffix(_UNFINISHED).unlink()
+
+
+def _name_command(directory: str, arguments: Sequence[str]) -> str:
+    return _name(word.removeprefix("./").removeprefix(f"{directory}/") for word in arguments)
+
+
+def _name(words: Iterable[str]) -> str:
+    return hashlib.sha256(os.fsencode("\0".join(words))).hexdigest()[:16]

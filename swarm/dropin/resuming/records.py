@@ -1,0 +1,173 @@
+"""The records of a journal. Each has four bytes with its length, and then MessagePack.
+
+A call's ID and an event's position are *serials*: they increase, and their high bits are the number of their run.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import stat
+from collections.abc import Iterator
+from typing import BinaryIO, Final
+
+import msgspec
+
+from swarm.content.file_archive import digest_pieces, read_file
+
+__all__: list[str] = []
+
+RUN_SHIFT: Final = 40
+#: The authors of changes, other than calls.
+OUTSIDE: Final = -1
+PROGRAM: Final = -2
+_LENGTH_BYTES: Final = 4
+#: A larger file is recognized only by its times.
+_MAX_DIGESTED_BYTES: Final = 256_000_000
+
+#: A job, and the number of one of its tasks.
+TaskKey = tuple[str, int]
+
+
+class _Record(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    pass
+
+
+class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A version of a file. One that a run has written has a digest, because the next run may write it again."""
+
+    size_bytes: int
+    modified_ns: int = 0
+    changed_ns: int = 0
+    digest: bytes | None = None
+
+    def has_stamp(self, other: Identity) -> bool:
+        is_simultaneous = self.modified_ns == other.modified_ns and self.changed_ns == other.changed_ns
+        return is_simultaneous and self.size_bytes == other.size_bytes
+
+    def matches(self, other: Identity) -> bool:
+        return self.digest == other.digest if self.digest and other.digest else self.has_stamp(other)
+
+
+ABSENT: Final = Identity(-1)
+NOT_A_FILE: Final = Identity(-2)
+
+
+class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A change of a shared file. Without an identity, it is about to happen."""
+
+    position: int
+    path: bytes
+    author: int
+    identity: Identity | None
+    #: Where an append is about to go.
+    offset: int | None = None
+
+
+class Observation(msgspec.Struct, frozen=True, array_like=True):
+    """Something that a local call has read. ``kind`` is ``file``, ``directory`` or ``variable``."""
+
+    kind: str
+    name: bytes
+    identity: Identity
+
+
+class Started(_Record, frozen=True):
+    hash_seed: int
+    #: The installed versions.
+    packages: dict[str, str]
+
+
+class Defined(_Record, frozen=True):
+    """The digest of everything that a function's calls depend on, by its description."""
+
+    function: str
+    dependencies: dict[str, bytes]
+
+
+class Sent(_Record, frozen=True):
+    """A task, with each call's key, its ID, and the position of the files that it sees."""
+
+    task: TaskKey
+    calls: list[tuple[bytes, int, int]]
+
+
+class Delivered(_Record, frozen=True):
+    """A task whose result the program has seen, its position, and ``EnvironmentReport.read_files``."""
+
+    task: TaskKey
+    position: int = 0
+    read_files: tuple[int, ...] = ()
+
+
+class Changed(_Record, frozen=True):
+    events: list[Event]
+
+
+class Opened(_Record, frozen=True):
+    """A file that a local task is about to write."""
+
+    task: TaskKey
+    path: bytes
+    is_appended: bool
+
+
+class Witnessed(_Record, frozen=True):
+    """The end of a local task."""
+
+    task: TaskKey
+    read: list[Observation]
+    written: dict[bytes, Identity]
+    #: The name of a stream and some text, by the index of the call. None if there was too much.
+    output: dict[int, list[tuple[str, bytes]]] | None
+
+
+Record = Started | Defined | Sent | Delivered | Changed | Opened | Witnessed
+_RECORDS: Final = msgspec.msgpack.Decoder(Record)
+
+
+def append_record(descriptor: int, record: Record) -> None:
+    """Append a record in one write, because several processes share the file."""
+    data = msgspec.msgpack.encode(record)
+    data = len(data).to_bytes(_LENGTH_BYTES) + data
+    if os.write(descriptor, data) < len(data):
+        raise OSError("the disk is full")
+
+
+def read_records(file: BinaryIO) -> Iterator[Record]:
+    """Yield records until the end or a damaged one, and leave the file's position after the last."""
+    end = os.fstat(file.fileno()).st_size
+    while True:
+        start = file.tell()
+        try:
+            yield _RECORDS.decode(file.read(min(end, int.from_bytes(file.read(_LENGTH_BYTES)))))
+        except msgspec.DecodeError:
+            file.seek(start)
+            return
+
+
+def identify(path: bytes, digest_from_ns: float) -> Identity:
+    """Return a path's identity. It has a digest if the file has changed since a given time."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return ABSENT
+    if not stat.S_ISREG(status.st_mode):
+        return NOT_A_FILE
+    digest = None
+    if status.st_ctime_ns >= digest_from_ns and status.st_size <= _MAX_DIGESTED_BYTES:
+        with contextlib.suppress(OSError):
+            digest = digest_pieces(read_file(os.fsdecode(path), 0, status.st_size))
+    return Identity(status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest)
+
+
+def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
+    """Return the present identity of what an observation names."""
+    if kind == "file":
+        return identify(name, digest_from_ns)
+    try:
+        value = os.environb[name] if kind == "variable" else b"/".join(sorted(os.listdir(name)))
+    except (KeyError, OSError):
+        return ABSENT
+    return Identity(0, digest=hashlib.sha256(value).digest())

@@ -1,0 +1,128 @@
+"""This run of the program, and the calls of the earlier runs that it continues."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import itertools
+import logging
+import os
+import random
+import sys
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+import attrs
+
+from swarm.code.usage import OWN_DISTRIBUTION
+from swarm.dropin.resuming.history import History
+from swarm.dropin.resuming.journal import Journal
+from swarm.dropin.resuming.local_tasks import LocalTasks
+from swarm.dropin.resuming.records import RUN_SHIFT, Defined, Delivered, Sent, Started, TaskKey
+from swarm.functions.distributions import list_installed
+
+__all__: list[str] = []
+
+#: The clock for files lags behind the precise one.
+STARTED_NS: Final = time.time_ns() - 20_000_000
+_DIRECTORY: Final = os.getcwd()
+
+
+class Attempt(NamedTuple):
+    """A task that had a call, and the position of the files that the call saw."""
+
+    task: TaskKey
+    place: int
+    position: int
+    run: int
+
+
+@attrs.define
+class EarlierCall:
+    id: int
+    attempts: list[Attempt] = attrs.field(factory=list)
+
+
+class Runs:
+    """The state that all of a program's pools share.
+
+    Attributes:
+        hash_seed: A resumed run keeps that of the first.
+        jobs: Those of the earlier runs.
+        delivered: The earlier tasks whose results the program has seen.
+        changed_packages: For each earlier run, a package that no longer has the same version, or None.
+    """
+
+    def __init__(self, *, is_resumed: bool) -> None:
+        self.is_resumed: Final = is_resumed
+        self.journal: Final = Journal(_DIRECTORY, sys.orig_argv[1:], is_resumed=is_resumed)
+        self.is_interrupted = False
+        self.opened_ns: Final = time.time_ns()
+        self.jobs: Final[set[str]] = set()
+        self.delivered: Final[set[TaskKey]] = set()
+        self.changed_packages: Final[list[str | None]] = []
+        #: Equal calls have the same key, and each keeps its own result. The first to be submitted is last.
+        self._calls: Final[dict[bytes, list[EarlierCall]]] = {}
+        self._definitions: Final[dict[str, list[Mapping[str, bytes]]]] = collections.defaultdict(list)
+        packages = {name: distribution.version for name, distribution in list_installed().items()}
+        self._load(packages)
+        run = len(self.changed_packages)
+        self.ids: Final = itertools.count(run << RUN_SHIFT)
+        self.hash_seed: Final = self._choose_hash_seed()
+        self.journal.add(Started(self.hash_seed, packages))
+        self.history: Final = History(self.journal, run, STARTED_NS)
+        self.local_tasks: Final = LocalTasks(self.journal.records, min(self.journal.ended_ns, STARTED_NS))
+        self.journal.records = []
+
+    def take_call(self, key: bytes) -> EarlierCall | None:
+        calls = self._calls.get(key)
+        return calls.pop() if calls else None
+
+    def find_difference(self, definition: Defined) -> str | None:
+        """Return something that a function depends on, and that has changed since the earlier runs used it."""
+        differences = [
+            sorted({name for name, _ in earlier.items() ^ definition.dependencies.items()})
+            for earlier in self._definitions.get(definition.function, ())
+        ]
+        return next(iter(min(differences, key=len, default=())), None)
+
+    def _load(self, packages: Mapping[str, str]) -> None:
+        calls: dict[tuple[int, bytes], EarlierCall] = {}
+        for record in self.journal.records:
+            if isinstance(record, Started):
+                changed = (name for name, version in record.packages.items() if packages.get(name) != version)
+                # An upgrade of this project keeps the tasks' format, and so their results.
+                self.changed_packages.append(min(set(changed) - {OWN_DISTRIBUTION}, default=None))
+            elif isinstance(record, Defined):
+                self._definitions[record.function].append(record.dependencies)
+            elif isinstance(record, Delivered):
+                self.delivered.add(record.task)
+            elif isinstance(record, Sent):
+                self.jobs.add(record.task[0])
+                for place, (key, call, position) in enumerate(record.calls):
+                    attempt = Attempt(record.task, place, position, len(self.changed_packages) - 1)
+                    calls.setdefault((call, key), EarlierCall(call)).attempts.append(attempt)
+        for call, key in sorted(calls, reverse=True):
+            self._calls.setdefault(key, []).append(calls[call, key])
+
+    def _choose_hash_seed(self) -> int:
+        if (given := os.environ.get("PYTHONHASHSEED", "")).isdecimal():
+            return int(given)
+        earlier = (record.hash_seed for record in self.journal.records if isinstance(record, Started))
+        return next(earlier, random.SystemRandom().randrange(1, 2**32))
+
+
+def is_script_or_log(path: bytes) -> bool:
+    """Return whether a file is the main script, or gets the program's output or log. Those change between runs."""
+    for file in _list_own_files():
+        with contextlib.suppress(OSError):
+            if os.path.samestat(os.stat(path), os.stat(file)):
+                return True
+    return False
+
+
+def _list_own_files() -> Iterator[Any]:
+    yield from (1, 2, getattr(sys.modules["__main__"], "__file__", ""))
+    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+        yield from (getattr(handler, "baseFilename", "") for handler in getattr(logger, "handlers", ()))

@@ -1,0 +1,368 @@
+"""The caller's checks of the files that a mock worker returns."""
+
+import contextlib
+import hashlib
+import itertools
+import os
+import signal
+import struct
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from swarm.content.call_reports import encode_report
+from swarm.content.environment import EnvironmentReport, Kind
+from swarm.content.file_archive import Action, Entry, find_entry
+from swarm.content.manifest import Relayed
+from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.listing import Listing
+from swarm.dropin.files.rules import build_layout
+from swarm.dropin.files.writing import KEPT_S, Conflict
+from swarm.dropin.lanes import returned_files
+from swarm.dropin.options import parse_options
+from swarm.dropin.resuming.history import History
+from swarm.errors import ConfigurationError, SwarmError
+from swarm.model import Status
+from tests.package_index import write_files
+
+
+def pack(path, content=b"", action=Action.FILE, old=None, **fields):
+    digest = None if old is None else hashlib.sha256(old).digest()
+    return Entry(os.fsencode(path), action, len(content), call=1, old_digest=digest, **fields).encode() + content
+
+
+def read_tree(top):
+    return {str(path.relative_to(top)): path.read_bytes() for path in Path(top).rglob("*") if path.is_file()}
+
+
+def receive(entries, files, read=(), map_key=None):
+    layout = build_layout([str(path) for path in files], [str(path) for path in read])
+    returned = returned_files.Returned(None, "task", Relayed(inline=b"".join(entries)), layout)
+    journal = SimpleNamespace(records=[], add=lambda _: None)
+    returned.apply(0, "f", returned_files.Author(History(journal, 0, 0), 0, map_key))
+
+
+@pytest.fixture
+def project(tmp_path, new_program):
+    top = tmp_path / "project"
+    files = {"data/a.txt": "old", "data/env/pyvenv.cfg": "", "data/tool.x": "#!/bin/sh\n", "private/b.txt": "mine"}
+    write_files(top, files)
+    (top / "data/out").symlink_to(top / "private")
+    (top / "data/link.txt").symlink_to(top / "private/b.txt")
+    os.mkfifo(top / "data/pipe")
+
+    def list_kept():
+        return sorted(content for name, content in read_tree(tmp_path / "state").items() if "summary" not in name)
+
+    return SimpleNamespace(
+        top=top,
+        data=top / "data",
+        receive=lambda *entries: receive(entries, [top / "data"]),
+        list_kept=list_kept,
+        before=read_tree(top),
+    )
+
+
+@pytest.mark.parametrize(
+    "path", ["{top}/data/../private/c", "{top}/private/c", "{top}/data2", "data/c", "{top}/data//c", "{top}/data/\0"]
+)
+def test_a_path_outside_fails_the_call_and_changes_nothing(project, path):
+    with pytest.raises(SwarmError, match=r"is invalid|is not shared"):
+        project.receive(pack(project.data / "fine.txt", b"x"), pack(path.format(top=project.top), b"x"))
+    assert read_tree(project.top) == project.before
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("out/c.txt", "link.txt", "pipe", "numpy.py", "x/Y.PY", "m.cpython-311.so", "env/bin/x.txt", "tool.x"),
+        *(".bashrc", ".git/config", "AGENTS.md", "run.sh", "Makefile", "new/pyvenv.cfg", "id_rsa", "a.dist-info/b"),
+    ],
+)
+@pytest.mark.parametrize("action", [Action.FILE, Action.APPEND, Action.DELETE])
+def test_a_dangerous_file_is_set_aside_and_named(project, name, action, caplog):
+    project.receive(pack(project.data / name, b"bad", action), pack(project.data / "z/.zarray", b"{}"))
+    assert read_tree(project.top) == project.before | {"data/z/.zarray": b"{}"}
+    assert project.list_kept() == ([] if action is Action.DELETE else [b"bad"])
+    assert name in caplog.text
+
+
+def test_a_link_does_not_replace_a_directory(project):
+    (project.data / "sub").mkdir()
+    project.receive(
+        pack(project.data / "sub", action=Action.DELETE), pack(project.data / "sub", b"/", Action.UNSUPPORTED)
+    )
+    assert (project.data / "sub").is_dir()
+    assert not (project.data / "sub").is_symlink()
+
+
+def test_no_file_becomes_executable(project):
+    project.receive(pack(project.data / "a.jpg", b"JFIF", mode=0o777), pack(project.data / "b.jpg", b"\x7fELF"))
+    assert not (project.data / "a.jpg").stat().st_mode & 0o111
+    assert not (project.data / "b.jpg").exists()
+
+
+def test_an_append_does_not_reach_another_name_of_its_file(project):
+    os.link(project.top / "private/b.txt", project.data / "hard.txt")
+    project.receive(pack(project.data / "hard.txt", b"!", Action.APPEND, b"mine", old_size_bytes=4))
+    assert read_tree(project.top) == project.before | {"data/hard.txt": b"mine!"}
+
+
+def test_a_million_files_are_refused(project):
+    entry = pack(project.data / "NUMBER!")
+    with pytest.raises(SwarmError, match="more than 100,000 files"):
+        project.receive(*(entry.replace(b"NUMBER!", b"%07d" % number) for number in range(1_000_000)))
+    assert read_tree(project.top) == project.before
+
+
+def test_a_conflict_keeps_every_version(project):
+    project.receive(pack(project.data / "a.txt", b"first", old=b"old"))
+    project.receive(pack(project.data / "a.txt", b"first", old=b"old"))
+    for content, was_read in ((b"second", False), (b"first", True)):
+        with pytest.raises(SwarmError, match=r"a\.txt"):
+            project.receive(pack(project.data / "a.txt", content, old=b"old", was_read=was_read))
+    assert (project.data / "a.txt").read_bytes() == b"first"
+    assert project.list_kept() == [b"first", b"old", b"second"]
+
+
+def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
+    records = []
+    path = project.data / "a.txt"
+    history = History(SimpleNamespace(records=[], add=records.append), 0, 0)
+    history.observe([str(path)], Listing(build_layout([str(path)]), [str(path)]).stamps)
+    position = history.position
+    with contextlib.suppress(Conflict), history.record_changes(0, [find_entry(str(path))]):
+        path.write_text("saved")
+        raise Conflict(str(path))
+    resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
+    assert resumed.find_change(position, lambda _: False) == bytes(path)
+
+
+def test_versions_are_deleted_after_a_week(project):
+    old, recent = KeptFiles().directory, KeptFiles().directory
+    os.utime(old, (0, os.path.getmtime(old) - KEPT_S - 1))
+    project.receive(pack(project.data / "a.txt", action=Action.DELETE, old=b"old"))
+    assert (os.path.exists(old), os.path.exists(recent), project.list_kept()) == (False, True, [b"old"])
+
+
+APPLY = """
+import resource, sys
+from swarm.content.file_archive import read_archive
+from swarm.dropin.files.changes import Changes
+from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.rules import build_layout
+import os
+changes = Changes(list(read_archive(open(sys.argv[1], "rb"), 100)), build_layout([sys.argv[2]]), KeptFiles(), {})
+resource.setrlimit(resource.RLIMIT_FSIZE, (int(sys.argv[3]),) * 2)
+steps = iter(range(int(sys.argv[4]), -1, -1))
+sys.addaudithook(lambda event, _: event.startswith(("os.re", "sub")) and not next(steps) and os.kill(os.getpid(), 9))
+changes.apply(changes.allowed)
+"""
+LARGE = bytes(100_000)
+
+
+def apply_in_process(project, *, max_bytes=10**9, steps=1000):
+    write_files(project.data, {"log.txt": "start", "from.txt": "moved"})
+    entries = [
+        pack(project.data / "a.txt", LARGE, old=b"old"),
+        pack(project.data / "from.txt", action=Action.DELETE, old=b"moved"),
+        pack(project.data / "log.txt", LARGE, Action.APPEND, b"start", old_size_bytes=5),
+        pack(project.data / "to.txt", b"moved"),
+    ]
+    (project.top / "archive").write_bytes(b"".join(entries))
+    command = [sys.executable, "-c", APPLY, project.top / "archive", project.data, str(max_bytes), str(steps)]
+    return subprocess.run(command, capture_output=True, check=False), read_tree(project.data)
+
+
+@pytest.mark.parametrize("steps", range(4))
+def test_a_killed_caller_leaves_whole_files(project, steps):
+    done, files = apply_in_process(project, steps=steps)
+    assert done.returncode == -signal.SIGKILL
+    assert files["a.txt"] in (b"old", LARGE)
+    assert files["log.txt"] in (b"start", b"start" + LARGE)
+    assert b"moved" in (files.get("from.txt"), files.get("to.txt"))
+
+
+@pytest.mark.parametrize("max_bytes", [1000, len(LARGE)])
+def test_a_lack_of_space_changes_nothing(project, max_bytes):
+    done, files = apply_in_process(project, max_bytes=max_bytes)
+    assert b"OSError" in done.stderr
+    assert (files["a.txt"], files["log.txt"], files["from.txt"]) == (b"old", b"start", b"moved")
+    assert not [name for name in files if name.startswith(".")]
+
+
+def test_deep_paths_count_with_their_directories(project):
+    with pytest.raises(SwarmError, match="more than 100,000 directories"):
+        project.receive(*(pack(f"{project.data}/{number}{'/a' * 80}") for number in range(2000)))
+
+
+def test_a_file_in_the_way_is_a_conflict(project):
+    with pytest.raises(SwarmError, match="that file has changed"):
+        project.receive(pack(project.data / "0.txt", b"x"), pack(project.data / "a.txt/below", b"y"))
+    assert (read_tree(project.top), project.list_kept()) == (project.before, [b"x", b"y"])
+
+
+def summarize(caplog):
+    caplog.clear()
+    returned_files._program.summary.show()
+    return caplog.text
+
+
+@pytest.mark.parametrize("target", [".trash/a.txt", "a.sh", ".cache/a.txt"])
+@pytest.mark.parametrize("action", [Action.DELETE, Action.FILE], ids=["deleted", "emptied"])
+def test_a_source_stays_if_an_output_is_set_aside(project, target, action, caplog):
+    project.receive(pack(project.data / "a.txt", b"", action, b"old"), pack(project.data / target, b"old"))
+    assert read_tree(project.top) == project.before
+    summary = summarize(caplog)
+    assert target in summary.partition("not deleted")[0]
+    assert "a.txt" in summary.partition("not deleted")[2]
+
+
+def test_a_cache_in_a_shared_path_is_not_an_output(project):
+    project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old"), pack(project.data / ".cache/x", b"x"))
+    assert not (project.data / "a.txt").exists()
+
+
+def test_a_file_that_stays_is_not_replaced_by_a_directory(project):
+    source = project.data / "a.txt"
+    entries = [(source, b"", Action.DELETE, b"old"), (source, b"", Action.DIRECTORY), (source / "part", b"new")]
+    project.receive(*(pack(*entry, has_unshared=True) for entry in entries))
+    assert (read_tree(project.top), project.list_kept()) == (project.before, [b"new"])
+
+
+def test_a_warning_of_an_older_worker_stops_its_later_deletions(project):
+    report = encode_report(None, "", environment=EnvironmentReport("3.12", ((Kind.WRITTEN, "/archive/a.gz"),)))
+    result = SimpleNamespace(status=Status.FAILED, reason="executor_error", report=report, manifest=None)
+    returned_files.receive_changes(None, result, build_layout([str(project.data)]))
+    project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old"))
+    assert (project.data / "a.txt").exists()
+    project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old", has_unshared=False))
+    assert not (project.data / "a.txt").exists()
+
+
+def test_every_refused_output_is_named(project, caplog):
+    for number in range(30):
+        project.receive(pack(project.data / f"{number}.sh", b"x"))
+    assert caplog.text.count(".sh") == 10
+    listed = Path(summarize(caplog).partition("list is in:")[2].split()[0]).expanduser().read_text()
+    assert all(f"/{number}.sh: it could be run\n" in listed for number in range(30))
+
+
+def test_a_notebook_names_the_files_of_each_map(project, caplog, monkeypatch):
+    monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
+    for map_key in (1, 2):
+        caplog.clear()
+        for number in range(12):
+            receive([pack(project.data / f"{number}.sh", b"x")], [project.data], map_key=map_key)
+        assert (caplog.text.count(".sh"), caplog.text.count("summary.txt")) == (10, 1)
+
+
+def test_calls_may_replace_their_own_notebook_until_the_user_edits_it(project):
+    notebook = project.data / "report.ipynb"
+    project.receive(pack(notebook, b"1"))
+    project.receive(pack(notebook, b"2", old=b"1"))
+    assert notebook.read_bytes() == b"2"
+    notebook.write_bytes(b"edited")
+    project.receive(pack(notebook, b"3", old=b"edited"))
+    assert notebook.read_bytes() == b"edited"
+
+
+def test_the_innermost_named_path_decides_what_calls_may_change(project):
+    (project.top / "alias").symlink_to(project.data / "inputs")
+    entries = [pack(project.top / name, b"x") for name in ("c", "data/c", "data/inputs/c", "new/results/c")]
+    entries.append(pack(project.top / "new", action=Action.DIRECTORY))
+    receive(entries, [project.data, project.top / "new/results"], [project.top, project.top / "alias"])
+    assert read_tree(project.top) == project.before | {"data/c": b"x", "new/results/c": b"x"}
+
+
+def test_a_path_cannot_be_shared_in_both_ways(project):
+    with pytest.raises(ConfigurationError, match="both --read and --files"):
+        parse_options(files=project.top / "private", read=project.data / "out")
+
+
+def test_the_summary_names_replaced_files_that_git_tracks(project, caplog):
+    write_files(project.data, {"compose.yaml": "mine"})
+    for arguments in (["init", "-q"], ["add", "data/compose.yaml"]):
+        subprocess.run(["git", *arguments], cwd=project.top, check=True)
+    project.receive(
+        pack(project.data / "compose.yaml", b"x", old=b"mine"), pack(project.data / "a.txt", b"x", old=b"old")
+    )
+    summary = summarize(caplog)
+    assert "compose.yaml" in summary.partition("Git tracks")[2]
+    assert "a.txt" not in summary
+
+
+@pytest.mark.parametrize("target", ["private/b.txt", "moved/b.txt"])
+def test_a_file_keeps_its_group_acl_and_attributes(project, target):
+    source = project.top / "private/b.txt"
+    group = 12345 if os.geteuid() == 0 else max([os.getgid(), *os.getgroups()])
+    rules = [(1, 6, -1), (2, 6, 54321), (4, 0, -1), (16, 6, -1), (32, 0, -1)]  # only the owner and one colleague
+    acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *rule) for rule in rules)
+    attributes = {"system.posix_acl_access": acl, "user.origin": b"lab"}
+    os.chown(source, -1, group)
+    source.parent.chmod(0o700)
+    for name, value in attributes.items():
+        os.setxattr(source, name, value)
+    path = project.top / target
+    entries = [pack(path, b"new", old=b"mine", mode=0o660)]
+    if path != source:
+        entries = [pack(path.parent, action=Action.DIRECTORY), pack(path, b"mine", mode=0o660)]
+        entries += [pack(source.parent, action=Action.DELETE), pack(source, b"", Action.DELETE, b"mine")]
+    receive(entries, [project.top])
+    assert {name: os.getxattr(path, name) for name in attributes} == attributes
+    assert (path.stat().st_gid, path.parent.stat().st_mode & 0o777) == (group, 0o700)
+
+
+def test_a_failure_at_the_last_step_undoes_the_others(project, tmp_path):
+    (tmp_path / "state").write_text("a file, so that no copy can be kept")
+    write_files(project.data, {"log.txt": "start", "from.txt": "moved"})
+    before = read_tree(project.top)
+    with pytest.raises(SwarmError, match="were not saved"):
+        project.receive(
+            pack(project.data / "a.txt", b"new", old=b"old"),
+            pack(project.data / "from.txt", action=Action.DELETE, old=b"moved"),
+            pack(project.data / "log.txt", b"more", Action.APPEND, is_certain=True),
+            pack(project.data / "new/to.txt", b"moved"),
+        )
+    assert read_tree(project.top) == before
+    assert not (project.data / "new").exists()
+
+
+def test_only_the_first_and_latest_versions_of_calls_are_kept(project):
+    versions = [b"old", b"1", b"2", b"3", b"4", b"5"]
+    for old, new in itertools.pairwise(versions):
+        project.receive(pack(project.data / "a.txt", new, old=old))
+    (project.data / "a.txt").write_bytes(b"6")
+    project.receive(pack(project.data / "a.txt", b"7", old=b"6"))
+    assert project.list_kept() == [b"1", b"4", b"6", b"old"]
+
+
+def test_the_limit_removes_only_what_calls_wrote(project):
+    source = str(project.data / "a.txt")
+    for _ in range(3):
+        kept = KeptFiles(max_bytes=7)
+        for name in "abc":
+            kept.keep_replaced(f"/{name}", source)
+            kept.keep_intermediate(f"/{name}", source)
+    names = list(read_tree(Path(kept.directory).parent))
+    assert [sum(section in name for name in names) for section in ("/replaced/", "/intermediate/")] == [9, 4]
+
+
+def test_the_limit_spares_the_files_of_a_running_program(project):
+    running = KeptFiles(max_bytes=1)
+    running.set_aside("/result", [b"the only copy"])
+    assert KeptFiles(max_bytes=1).directory
+    assert project.list_kept() == [b"the only copy"]
+
+
+def test_a_failed_copy_leaves_no_truncated_version(project):
+    def fill_disk():
+        yield b"start"
+        raise OSError("No space left on device")
+
+    with pytest.raises(OSError, match="No space"):
+        KeptFiles().set_aside("/a", fill_disk())
+    assert project.list_kept() == []
