@@ -161,7 +161,10 @@ class Children:
             for activity in presence.activities:
                 self.watch.kill(activity.process, reason)
                 activity.interrupt(reason)
-            await self.end_idle(self.list_idle(job))
+            await self.end_idle_of_job(job)
+
+    async def end_idle_of_job(self, job: JobId) -> None:
+        await self.end_idle(self.list_idle(job))
 
     async def end_idle(self, processes: Sequence[ChildProcess]) -> None:
         """End idle children, with all of their descendants."""
@@ -172,6 +175,11 @@ class Children:
     def list_idle(self, job: JobId | None = None) -> list[ChildProcess]:
         """Return all idle children, or those of one job. The least recently used is first."""
         return [child.process for child in self._idle if job in (None, child.job)]
+
+    def list_idle_jobs(self) -> list[JobId]:
+        """Return the jobs with sent code that have idle children here, and no calls."""
+        owners = {child.job for child in self._idle}
+        return [job for job, one in self.jobs.items() if job in owners and one.has_code and not one.activities]
 
     def list_busy(self) -> dict[ChildProcess, Activity]:
         return {one.process: one for presence in self.jobs.values() for one in presence.activities if one.process}

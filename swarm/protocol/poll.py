@@ -151,6 +151,8 @@ class SignedVoucher(Response, frozen=True, kw_only=True):
 
 
 _JobText = Annotated[str, Meta(max_length=300)]
+#: The root looks up each of a poll's ``idle_jobs``. A worker that has more names them once these have ended.
+MAX_IDLE_JOBS: Final = 64
 _TaskLimit = Annotated[int, Meta(ge=1, le=MAX_INT)]
 
 
@@ -207,6 +209,8 @@ class PollRequest(Request, frozen=True):
     mark: _MarkText | None = None
     #: Sent when it has changed, and only after a response with ``accepts_transports``.
     transports: Transports | None = None
+    #: The jobs that have only idle processes on the worker. Sent only after a response with ``accepts_idle_jobs``.
+    idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
 
 
 class Outcome(Response, frozen=True):
@@ -300,6 +304,10 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     accepts_resources: bool = False
     #: The requesters who may send code. Sent to a worker that accepts code, if the poll had ``stats``.
     code_senders: tuple[str, ...] | None = None
+    #: True if polls may include ``idle_jobs``.
+    accepts_idle_jobs: bool = False
+    #: Those of the poll's ``idle_jobs`` that are done, abandoned or deleted. The worker ends their idle processes.
+    ended_jobs: tuple[str, ...] = ()
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

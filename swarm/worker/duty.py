@@ -66,9 +66,13 @@ class Duty:
         if is_immediate:
             self.dispatch.release_running()
 
-    def end_denied_jobs(self, nursery: trio.Nursery, response: PollResponse) -> None:
-        """End the jobs whose requesters may no longer send code."""
-        if self.children is not None and response.code_senders is not None:
+    def end_jobs(self, nursery: trio.Nursery, response: PollResponse) -> None:
+        """End the idle processes of the jobs that have ended, and the jobs whose requesters may no longer send code."""
+        if self.children is None:
+            return
+        for job in response.ended_jobs:
+            nursery.start_soon(self.children.end_idle_of_job, job)
+        if response.code_senders is not None:
             for presence in self.children.jobs.values():
                 if presence.has_code and presence.requester not in response.code_senders:
                     nursery.start_soon(self.children.end_job, presence.job, "its requester may no longer send code")

@@ -45,6 +45,7 @@ from swarm.worker.duty import apply_owner_limits
 from swarm.worker.execute import execute
 from swarm.worker.functions import find_children, open_executors
 from swarm.worker.hello import build_full_hello, hello_of
+from swarm.worker.idle_jobs import IdleJobReporter
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
 from swarm.worker.leasing.concurrency import resolve_concurrency
@@ -260,7 +261,8 @@ async def work(
     )
     log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
 
-    marks = MarkKeeper(api, identity.directory / MARK_FILE)
+    children = find_children(means.executors)
+    marks = MarkKeeper(IdleJobReporter(api, children), identity.directory / MARK_FILE)
 
     def era() -> int:
         return max(marks.era, api.settings.swarm.term)  # older roots have only a term, which each restore raises
@@ -336,7 +338,6 @@ async def work(
             if overdue:
                 apply(overdue)
 
-        children = find_children(means.executors)
         duty, traffic = apply_owner_limits(
             settings,
             identity.directory,
@@ -407,7 +408,7 @@ async def work(
                 clock=clock,
                 stats=stats,
                 reconnected=reconnected,
-                on_response=partial(duty.end_denied_jobs, nursery),
+                on_response=partial(duty.end_jobs, nursery),
             )
         )
         nursery.start_soon(partial(expire_leases, machine, apply, leased=leased, clock=clock))

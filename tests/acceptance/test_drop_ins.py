@@ -9,6 +9,7 @@ import sys
 import venv
 from pathlib import Path
 
+import psutil
 import pytest
 
 from swarm.content.call_reports import decode_report
@@ -308,6 +309,25 @@ def test_a_program_that_is_stopped_leaves_no_calls(caller, ending):
     process.send_signal(ending)
     assert process.wait(TEST_TIMEOUT_S) == -ending
     until(lambda: caller.client.task(task.id).status == "cancelled", "the call to be cancelled")
+
+
+def test_finished_and_killed_programs_leave_no_processes_on_the_worker(caller):
+    worker = psutil.Process(caller.lab.worker.process.pid)
+
+    def has_sandboxes():
+        try:
+            return any(child.name() == "bwrap" for child in worker.children(recursive=True))
+        except psutil.NoSuchProcess:
+            return has_sandboxes()
+
+    source = "import multiprocessing\nwith multiprocessing.Pool() as pool:\n"
+    source += "    print(pool.apply(abs, [-1]), flush=True); input()"
+    killed = caller.start(SWARM, "python", "-c", source)
+    assert killed.stdout.readline() == "1\n"
+    assert caller.run(SWARM, "python", "-c", source).stdout == "1\n"
+    assert has_sandboxes()
+    killed.kill()
+    until(lambda: not has_sandboxes(), "the sandboxes to end")
 
 
 def test_the_drop_ins_can_be_imported(caller):

@@ -169,7 +169,9 @@ class PollHandler:
                 response = self._build_empty_response(poll)
             else:
                 response = await self._process(worker, poll, received)
-            response = self._add_mark(state, poll, await self._add_code_senders(worker, poll, response))
+            response = await self._add_code_senders(worker, poll, response)
+            response = await self._add_ended_jobs(poll, response)
+            response = self._add_mark(state, poll, response)
             if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
             state.responses[poll.boot] = (poll.n, _remove_arguments(response))
@@ -183,6 +185,13 @@ class PollHandler:
             with contextlib.suppress(LedgerUnavailable):  # the poll has been applied, so it needs its response
                 senders = await self._ledger.read(lambda reader: reader.list_code_senders(), brief=True)
                 return msgspec.structs.replace(response, code_senders=tuple(senders))
+        return response
+
+    async def _add_ended_jobs(self, poll: PollRequest, response: PollResponse) -> PollResponse:
+        if poll.idle_jobs:
+            with contextlib.suppress(LedgerUnavailable):  # the worker asks again
+                ended = await self._ledger.read(lambda reader: reader.list_ended_jobs(poll.idle_jobs), brief=True)
+                return msgspec.structs.replace(response, ended_jobs=tuple(ended))
         return response
 
     async def _check_mark(self, state: _PollState, poll: PollRequest) -> None:
@@ -365,6 +374,7 @@ class PollHandler:
             accepts_optional_urls=True,
             accepts_failure_reports=True,
             accepts_resources=True,
+            accepts_idle_jobs=True,
         )
 
 

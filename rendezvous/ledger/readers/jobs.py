@@ -78,6 +78,11 @@ class JobReader(LazyRunReader):
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return row is not None and owner in (None, row.owner)
 
+    def list_ended_jobs(self, jobs: Iterable[JobId]) -> list[JobId]:
+        """Return those of some jobs that are done, that their programs have abandoned, or that do not exist."""
+        views = {job: self.job(job) for job in jobs}
+        return [job for job, view in views.items() if view is None or view.done or view.abandoned_at is not None]
+
     def find_last_change(self, job: JobId) -> float:
         """Return the time at which a task of a job last changed its status, or 0 if there is none."""
         sql = "SELECT max(changed_at) AS at FROM jobs JOIN job_counts ON job = n WHERE id = :job"

@@ -113,6 +113,18 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
         assert (await carol.get("/v1/kinds/fn.code?" + "&".join(["label=a"] * 100))).code == "bad_request"
 
 
+async def test_worker_learns_which_of_its_idle_jobs_have_ended(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        jobs = [(await carol.post("/v1/jobs")).data["id"] for _ in range(3)]
+        _, closed, cancelled = jobs
+        await carol.post(f"/v1/jobs/{closed}/close")
+        await carol.post(f"/v1/jobs/{cancelled}/cancel")
+        unfinished = (await carol.post("/v1/tasks", {"tasks": [CALL]})).data["job"]
+        response = await (await join(api, "alice")).poll(idle_jobs=(*jobs, unfinished, "deleted"))
+        assert response["ended_jobs"] == [closed, cancelled, "deleted"]
+
+
 async def test_deny_command_stops_a_running_call(tmp_path):
     async with running_api(tmp_path) as api:
         carol = await add_sender(api, "carol")
