@@ -21,6 +21,7 @@ from swarm.code.packing import ARGUMENT_READERS
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.dropin.guest import runner
 from swarm.dropin.lanes.calls import Call, Context, Invocation, Receiver, Series
 from swarm.dropin.lanes.fallback import FallbackLane, LocalJob
@@ -346,13 +347,20 @@ class Core:
         self._place.find_route(name, self._state, self._lane.get_run())  # nor are the globals of a withheld module
         if variables := self._place.release_variables(self._state):
             self._unsent.insert(0, variables)  # modules read them on import
-        if self._unsent:
-            for layer in self._unsent:
-                self._place.announce(layer, self._state)
-            part = self._parts.find(b"".join(layer.data for layer in self._unsent), lambda _: None)
+        for layer in self._unsent:
+            self._place.announce(layer, self._state)
+        self._upload_layers()
+
+    def _upload_layers(self) -> None:
+        """Upload the unsent layers as one part, or separately if joining them would copy a large one."""
+        while self._unsent:
+            count = len(self._unsent)
+            if sum(len(layer.data) for layer in self._unsent) > MAX_COPIED_BYTES:
+                count = 1
+            part = self._parts.find(b"".join(layer.data for layer in self._unsent[:count]), lambda _: None)
             self._upload(part, _MAX_INLINE_LAYER_BYTES)
             self._layers.append(part)
-            self._unsent = []
+            del self._unsent[:count]
 
     def _share(self, parts: Sequence[Part], *, is_full: bool) -> int:
         """Upload those of a call's large parts that should not travel with it, and return the size of the others."""
@@ -369,7 +377,7 @@ class Core:
             if self._fallback.local is not None:
                 self._fallback.local.copies.add(part, part.source)
             run = self._lane.get_run()
-            ref = run.client.upload_input(run.job, part.source)
+            ref = upload_pickle(run.client, run.job, part.source)
             part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
 
 

@@ -188,6 +188,22 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
     assert len({file["cid"] for file in files if file["size_bytes"] > 1_000_000}) == 3
 
 
+def test_large_globals_are_copied_only_once_while_they_are_sent(caller):
+    source = """
+import hashlib, multiprocessing, random, tracemalloc
+FIRST, SECOND = random.randbytes(10_000_000), bytearray(10_000_000)
+def digest():
+    return hashlib.sha256(FIRST).digest(), hashlib.sha256(SECOND).digest()
+with multiprocessing.Pool() as pool:
+    pool.apply(abs, [1])
+    tracemalloc.start()
+    print(pool.apply(digest) == digest(), tracemalloc.get_traced_memory()[1])
+"""
+    done = caller.run(SWARM, "python", "-c", source)
+    assert done.stdout.startswith("True"), done.stderr
+    assert int(done.stdout.split()[1]) < 2 * 20_000_000
+
+
 def test_a_call_on_a_stuck_worker_is_copied_and_counts_once(caller):
     source = """
 import multiprocessing, os, signal, sys

@@ -20,7 +20,7 @@ import random
 import re
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
@@ -39,6 +39,7 @@ _CONSTANTS_INDEX: Final = 7
 _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
 _VOLATILE_BYTES: Final = VOLATILE.encode()
+_VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _MAX_DIGESTED_BYTES: Final = 10**9
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
@@ -80,7 +81,23 @@ def _read_line(text: str) -> int:
 
 def remove_volatile(data: bytes) -> bytes:
     """Return the part of a pickle that is the same in every run."""
-    return re.sub(_VOLATILE_BYTES + rb"[0-9a-f]{32}", b"", data) if _VOLATILE_BYTES in data else data
+    return _VOLATILE_PATTERN.sub(b"", data) if has_volatile(data) else data
+
+
+def has_volatile(data: bytes) -> bool:
+    return _VOLATILE_BYTES in data
+
+
+def digest_stable(data: bytes) -> bytes:
+    """Return the digest of ``remove_volatile(data)``, without copying a pickle that may be large."""
+    digest = hashlib.sha256()
+    view = memoryview(data)
+    start = 0
+    for match in _VOLATILE_PATTERN.finditer(data) if has_volatile(data) else ():
+        digest.update(view[start : match.start()])
+        start = match.end()
+    digest.update(view[start:])
+    return digest.digest()
 
 
 class Pickler(_Base):  # type: ignore[misc]
@@ -102,7 +119,13 @@ class Pickler(_Base):  # type: ignore[misc]
         super().__init__(file or self._buffer, pickle.HIGHEST_PROTOCOL)
 
     def dumps(self, value: object) -> bytes:
-        self.dump(value)
+        return self.dumps_all([value])
+
+    def dumps_all(self, values: Iterable[object], prefix: bytes = b"") -> bytes:
+        """Return a prefix and the pickles of some values. Joining separate pickles would need twice the memory."""
+        self._buffer.write(prefix)
+        for value in values:
+            self.dump(value)
         data = self._buffer.getvalue()
         self._buffer.seek(0)
         self._buffer.truncate()

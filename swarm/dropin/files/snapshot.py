@@ -7,6 +7,7 @@ is read only if its run has changed, or the root lacks its block.
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import itertools
 import marshal
@@ -20,11 +21,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from swarm.code.indexes import get_cache_file, write_cache_file
-from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
+from swarm.content.cid import LEAF_BYTES, Link, raw_cid
 from swarm.content.file_archive import read_file
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.files.listing import DIRECTORY, Stamp
+from swarm.dropin.files.uploads import upload_leaves
 from swarm.errors import ConfigurationError
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
@@ -40,8 +42,6 @@ __all__: list[str] = []
 _MIN_RUN_BYTES: Final = 32 * 1024
 _MAX_RUNS: Final = 2000
 _HEADER_BYTES: Final = 100
-#: A request may have 4 MiB.
-_REQUEST_BYTES: Final = 2 * LEAF_BYTES
 #: A file could change again within the resolution of its times, which is coarse if they are whole seconds.
 _FINE_TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000
@@ -98,24 +98,7 @@ class Snapshot:
         leaves = [Link(*leaf) for _, blocks in self._runs for leaf in blocks.leaves]
         if not leaves:
             return client.upload_input(job, b"")
-        root, nodes = link_leaves(leaves)
-        sizes = {leaf.cid: leaf.size_bytes for leaf in leaves}
-        missing = set(client._reuse_blocks(job, root, sizes))
-        total_bytes = sum(sizes[cid] for cid in missing)
-        batch: list[tuple[Cid, bytes]] = []
-        sent_bytes = 0
-        done_bytes = 0
-        for cid, block in self._read_missing(missing):
-            batch.append((cid, block))
-            done_bytes += len(block)
-            if done_bytes - sent_bytes > _REQUEST_BYTES:
-                client._upload_blocks(job, root, batch)
-                batch = []
-                sent_bytes = done_bytes
-                report("Sending", done_bytes, total_bytes)
-        if batch or nodes:
-            client._upload_blocks(job, root, batch + nodes)
-        return ContentRef(root, sum(leaf.size_bytes for leaf in leaves))
+        return upload_leaves(client, job, leaves, self._read_missing, functools.partial(report, "Sending"))
 
     def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
         for run, blocks in self._runs:

@@ -11,7 +11,7 @@ import attrs
 from cachetools import LRUCache
 
 from swarm.content.call_values import SCALAR_TYPES, InputFile
-from swarm.dropin.encoding.pickling import Pickled, is_definition, remove_volatile
+from swarm.dropin.encoding.pickling import Pickled, digest_stable, has_volatile, is_definition
 from swarm.dropin.pickles.state import State
 
 __all__: list[str] = []
@@ -57,8 +57,8 @@ class Parts:
         digest = hashlib.sha256(data).digest()
         if (part := self._known.get(digest)) is None:
             check(data)
-            stable = remove_volatile(data)
-            part = self._known[digest] = Part(digest if stable is data else hashlib.sha256(stable).digest(), data)
+            fingerprint = digest_stable(data) if has_volatile(data) else digest
+            part = self._known[digest] = Part(fingerprint, data)
         elif MIN_PART_BYTES <= len(data) <= _MAX_KNOWN_BYTES:
             self._recent[sample] = data, part
         return part

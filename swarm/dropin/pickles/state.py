@@ -12,7 +12,6 @@ import contextlib
 import dis
 import enum
 import functools
-import hashlib
 import importlib.util
 import io
 import re
@@ -32,9 +31,9 @@ from swarm.dropin.encoding.pickling import (
     Pickled,
     Pickler,
     digest_inherited,
+    digest_stable,
     find_main_name,
     is_definition,
-    remove_volatile,
 )
 from swarm.dropin.guest import runner
 from swarm.dropin.pickles.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable, is_own_file
@@ -156,11 +155,11 @@ class State:
         steps += self._pickle_failures(failures)
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
-        for key in (*(key for key, value in values.items() if not _is_data(value)), *reversed(data)):
-            steps.append(self.pickle_step(runner.set_global, *key, values[key]))
-        steps += self._pickle_options()
+        ordered = (*(key for key, value in values.items() if not _is_data(value)), *reversed(data))
+        assignments = [(runner.set_global, (*key, values[key])) for key in ordered]
+        pickles = self._pickler.dumps_all([*assignments, *self._take_options()], prefix=b"".join(steps))
         sent = [str(key) for key in data if not key.name.endswith("__")]
-        return Layer(b"".join(steps), sorted(sent), sorted(map(str, failures))) if steps else None
+        return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
 
     def digest_globals(self) -> None:
         """Update ``fingerprints`` for a fork, which needs no layers."""
@@ -170,7 +169,7 @@ class State:
                 self.digest_value(_describe(key, value), value, self._list_known(key))
             else:
                 list(self._follow_attributes())
-        list(self._pickle_options())
+        list(self._take_options())
 
     def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> None:
         self.fingerprints[description] = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
@@ -180,18 +179,18 @@ class State:
         return self._namespaces.keys() - {MAIN}
 
     def add_fingerprint(self, description: str, data: bytes) -> None:
-        self.fingerprints[description] = hashlib.sha256(remove_volatile(data)).digest()
+        self.fingerprints[description] = digest_stable(data)
 
     def _list_known(self, key: Global) -> Mapping[str, object]:
         if key.module == MAIN:
             return collections.ChainMap({key.name: None}, self._namespaces[MAIN])
         return self._namespaces[MAIN]
 
-    def _pickle_options(self) -> Iterator[bytes]:
+    def _take_options(self) -> Iterator[tuple[Callable[..., None], tuple[object, ...]]]:
         """Yield a step for each library when calls first use it, so that it cannot undo an initializer's work."""
         for library in library_options.list_used(self._options, self.modules):
             self.add_fingerprint(f"an option of {library}", ascii(self._options[library]).encode())
-            yield self.pickle_step(library_options.apply_options, library, self._options.pop(library))
+            yield library_options.apply_options, (library, self._options.pop(library))
 
     def _try_pickling(self, key: Global, value: object) -> bool:
         """Pickle a global by itself, to check it and to find what it uses."""

@@ -1,0 +1,66 @@
+"""Uploads of large inputs in requests of a few blocks, so that the broker never holds a whole one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
+from swarm.content.manifest import ContentRef
+from swarm.content.trees import MAX_INPUT_BYTES
+from swarm.model import Cid, JobId
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+#: Up to this size, a further copy of a pickle costs less than the requests that would avoid it.
+MAX_COPIED_BYTES: Final = 8 * LEAF_BYTES
+#: A request may have 4 MiB.
+_REQUEST_BYTES: Final = 2 * LEAF_BYTES
+
+
+def upload_pickle(client: Client, job: JobId, data: bytes) -> ContentRef:
+    """Upload a pickle, with the same blocks as ``Client.upload_input``."""
+    if not MAX_COPIED_BYTES < len(data) <= MAX_INPUT_BYTES:  # the client rejects one that is too large
+        return client.upload_input(job, data)
+    offsets = {}
+    leaves = []
+    for offset in range(0, len(data), LEAF_BYTES):
+        leaf = data[offset : offset + LEAF_BYTES]
+        leaves.append(Link(raw_cid(leaf), len(leaf)))
+        offsets[leaves[-1].cid] = offset
+
+    def read_missing(missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
+        return ((cid, data[offset : offset + LEAF_BYTES]) for cid, offset in offsets.items() if cid in missing)
+
+    return upload_leaves(client, job, leaves, read_missing, lambda *_: None)
+
+
+def upload_leaves(
+    client: Client,
+    job: JobId,
+    leaves: Sequence[Link],
+    read_missing: Callable[[set[Cid]], Iterator[tuple[Cid, bytes]]],
+    report: Callable[[int, int], None],
+) -> ContentRef:
+    """Upload the leaves that the root lacks, and their nodes. ``report`` gets the bytes sent and their total."""
+    root, nodes = link_leaves(leaves)
+    sizes = {leaf.cid: leaf.size_bytes for leaf in leaves}
+    missing = set(client._reuse_blocks(job, root, sizes))
+    total_bytes = sum(sizes[cid] for cid in missing)
+    batch: list[tuple[Cid, bytes]] = []
+    sent_bytes = 0
+    done_bytes = 0
+    for cid, block in read_missing(missing):
+        batch.append((cid, block))
+        done_bytes += len(block)
+        if done_bytes - sent_bytes > _REQUEST_BYTES:
+            client._upload_blocks(job, root, batch)
+            batch = []
+            sent_bytes = done_bytes
+            report(done_bytes, total_bytes)
+    if batch or nodes:
+        client._upload_blocks(job, root, batch + nodes)
+    return ContentRef(root, sum(leaf.size_bytes for leaf in leaves))
