@@ -206,8 +206,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         view.update(updates)
     if _process.loader.number != state:
         _process.loader = _Loader(state)
+    is_initializer = own_modules is None
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
-    with open_write_counter() as count_written, _watch(witnessed, is_initializer=own_modules is None) as watch_call:
+    with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
         group = _Group(parts, limit_s, count_written)
         for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
             if index and not group.prepare_next():
@@ -216,7 +217,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
                 with watch_call(index, (function, args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
-                    value = None if own_modules is None else pack(value)
+                    # The standard pools discard the result of an initializer.
+                    value = None if is_initializer else pack(value)
                     # An array may map a shared file, which is about to be restored.
                     if type(value) not in _NUMBERS and view is not None and view.layout.shared:
                         value = pickle.loads(pickle.dumps(value))  # noqa: S301

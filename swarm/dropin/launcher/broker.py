@@ -24,6 +24,11 @@ from swarm.pool import connections
 __all__: list[str] = []
 
 _CHECK_INTERVAL_S: Final = 0.2
+#: The methods that the broker intercepts. Their names come from the class, so a renamed one cannot skip the budget.
+_SUBMIT: Final = Client.submit.__name__
+_OPEN_JOB: Final = Client.open_job.__name__
+_AS_COMPLETED: Final = Client.as_completed.__name__
+_JOB_ENDINGS: Final = (Client.close_job.__name__, Client.cancel_job.__name__)
 
 
 class Broker:
@@ -78,7 +83,7 @@ class Broker:
     def _respond(self, number: int, name: str, args: Any, kwargs: Any) -> Iterator[tuple[Reply, object]]:
         target = self._objects[number]
         value: Any
-        if name == "submit":
+        if name == _SUBMIT:
             value = self._budget.submit(target, args[0], kwargs["job"])
         else:
             value = getattr(target, name)(*args, **kwargs)
@@ -90,7 +95,7 @@ class Broker:
         elif isinstance(value, Iterator):
             yield Reply.ITERATOR, None
             for item in value:
-                if name == "as_completed":
+                if name == _AS_COMPLETED:
                     self._progress.add_result(args[0], item)
                 yield Reply.VALUE, item
             yield Reply.END, None
@@ -98,11 +103,11 @@ class Broker:
             yield Reply.VALUE, value
 
     def _record(self, client: Client, method: str, args: Any, value: Any) -> None:
-        if method == "open_job":
+        if method == _OPEN_JOB:
             self._open_jobs[value] = client
-        elif method == "submit":
+        elif method == _SUBMIT:
             self._progress.add_tasks(value.job, len(value.tasks), str(args[0][0].spec.get("function")))
-        elif method in ("close_job", "cancel_job"):
+        elif method in _JOB_ENDINGS:
             self._open_jobs.pop(args[0], None)
             self._budget.end_job(client, args[0])
             self._progress.end_job(args[0])

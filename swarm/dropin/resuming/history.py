@@ -35,7 +35,9 @@ from swarm.dropin.resuming.records import (
     Delivered,
     Event,
     Identity,
+    get_run,
     identify,
+    is_call,
 )
 
 __all__: list[str] = []
@@ -79,7 +81,7 @@ class History:
         self._first_reads: Final[dict[tuple[int, int], int]] = {}
         for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
             for checksum in record.read_files:
-                self._first_reads.setdefault((record.position >> RUN_SHIFT, checksum), record.position)
+                self._first_reads.setdefault((get_run(record.position), checksum), record.position)
         #: The changes that did not count because no call was known to have read the file, with the same keys.
         self._unread: Final[dict[tuple[int, int], Event]] = {}
         #: Those of them whose files have turned out to be inputs, by the run.
@@ -177,7 +179,7 @@ class History:
 
     def find_change(self, position: int, is_ignored: Callable[[bytes], bool]) -> bytes | None:
         """Return a path that has changed since a position of an earlier run, if there is one."""
-        run = position >> RUN_SHIFT
+        run = get_run(position)
         if run not in self._comparisons:
             self._comparisons[run] = _Comparison(position, set(self._by_path))
         comparison = self._comparisons[run]
@@ -194,7 +196,7 @@ class History:
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
         """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
-        run = position >> RUN_SHIFT
+        run = get_run(position)
         for checksum in read_files:
             event = self._unread.get((run, checksum))
             if event is not None and position <= event.position:
@@ -221,7 +223,7 @@ class History:
             return False
         is_replaced = any(one.author == PROGRAM for one in events[count:])
         changes_listing = ABSENT in (seen, events[-1].identity)
-        if is_replaced and self._was_read(position >> RUN_SHIFT, events[count], changes_listing=changes_listing):
+        if is_replaced and self._was_read(get_run(position), events[count], changes_listing=changes_listing):
             return False
         if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
             self.overwritten.add(path)
@@ -241,8 +243,9 @@ class History:
 
     def _is_restored(self, before: Sequence[Event], position: int, writer: int) -> bool:
         """Return whether the calls that had last changed a file before a position are all being repeated."""
-        authors = [event.author for event in reversed(before) if event.position >> RUN_SHIFT == position >> RUN_SHIFT]
-        calls = set(itertools.takewhile(lambda author: author >= 0, authors))
+        run = get_run(position)
+        authors = [event.author for event in reversed(before) if event.run == run]
+        calls = set(itertools.takewhile(is_call, authors))  # since anything else last wrote the file
         return self._repeated.issuperset({*calls, writer}) and (writer in calls or writer not in authors)
 
     def _claim_append(self, call: int, change: Stored) -> bool:

@@ -30,6 +30,15 @@ _MAX_DIGESTED_BYTES: Final = 256_000_000
 TaskKey = tuple[str, int]
 
 
+def get_run(serial: int) -> int:
+    """Return the number of the run to which a call's ID or an event's position belongs."""
+    return serial >> RUN_SHIFT
+
+
+def is_call(author: int) -> bool:
+    return author not in (OUTSIDE, PROGRAM)
+
+
 class _Record(msgspec.Struct, frozen=True, array_like=True, tag=True):
     pass
 
@@ -63,6 +72,10 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
     identity: Identity | None
     #: Where an append is about to go.
     offset: int | None = None
+
+    @property
+    def run(self) -> int:
+        return get_run(self.position)
 
 
 class Observation(msgspec.Struct, frozen=True, array_like=True):
