@@ -25,7 +25,7 @@ from swarm.functions.messages import Privacy
 __all__: list[str] = []
 
 #: A traceback omits the code that calls the function.
-_OWN_DIRECTORIES: Final = {str(Path(__file__).parent.with_name(name)) for name in ("functions", "dropin")}
+_OWN_DIRECTORIES: Final = tuple(f"{Path(__file__).parent.with_name(name)}{os.sep}" for name in ("functions", "dropin"))
 #: The limit on each argument and attribute that leaves the machine.
 MAX_VALUE_BYTES: Final = 4096
 #: The attributes of built-in exceptions that their arguments do not restore.
@@ -177,5 +177,5 @@ def _mask(value: Any, public: str | None) -> object:
 
 def _format_frames(error: BaseException) -> list[str]:
     steps = traceback.extract_tb(error.__traceback__)
-    steps[:] = [step for step in steps if os.path.dirname(step.filename) not in _OWN_DIRECTORIES]
+    steps[:] = [step for step in steps if not step.filename.startswith(_OWN_DIRECTORIES)]
     return [line.removeprefix("  ") for line in "".join(steps.format()).splitlines()]
