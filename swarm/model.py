@@ -478,3 +478,7 @@ class Refusal:
     message: str
     retry_after_s: float | None = None
     details: Mapping[str, Any] | None = None
+
+
+#: The error codes with which the root rejects an API key.
+INVALID_KEY_CODES: Final = frozenset({"unauthorized", "key_revoked"})

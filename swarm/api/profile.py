@@ -52,6 +52,11 @@ def has_login(environment: Mapping[str, str]) -> bool:
     return bool(environment.get(URL_VARIABLE) or environment.get(KEY_VARIABLE)) or profile_path(environment).exists()
 
 
+def uses_saved_login(environment: Mapping[str, str]) -> bool:
+    """Return whether the root's URL comes from the profile rather than the environment."""
+    return not environment.get(URL_VARIABLE) and profile_path(environment).exists()
+
+
 def read_profile(environment: Mapping[str, str]) -> Profile:
     """Return the login from the environment or the profile file.
 

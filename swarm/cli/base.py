@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.api.profile import URL_VARIABLE, has_login, profile_path, read_profile, roots_path
+from swarm.api.profile import has_login, read_profile, roots_path, uses_saved_login
 from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
 from swarm.errors import (
@@ -29,7 +29,7 @@ from swarm.errors import (
     UnreachableError,
 )
 from swarm.formatting.terminal import fit
-from swarm.model import RefusalCode
+from swarm.model import INVALID_KEY_CODES, RefusalCode
 from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, print_error
 from swarm.process.command_line import run as run_program
 
@@ -62,7 +62,6 @@ EXIT_KEY: Final = 5
 #: The job finished, but a field broke or the run is bad.
 EXIT_FIELD_DROPPED: Final = 6
 
-INVALID_KEY_CODES: Final = frozenset({"unauthorized", "key_revoked"})
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -115,7 +114,7 @@ def run(command: click.Command, arguments: Sequence[str] | None = None, *, progr
 
     def explain(error: SwarmError) -> tuple[str | None, int]:
         hint = error.hint or _default_hint(error)
-        if isinstance(error, ApiUnreachable) and program == "swarm" and _uses_saved_login():
+        if isinstance(error, ApiUnreachable) and program == "swarm" and uses_saved_login(os.environ):
             hint = f"{hint or ''}\nto use the local swarm instead of this root, run: swarm logout"
         return hint, _exit_code(error)
 
@@ -159,11 +158,6 @@ def print_warning(message: str) -> None:
 def is_logged_in() -> bool:
     """Return whether a profile or the environment configures a root."""
     return has_login(os.environ)
-
-
-def _uses_saved_login() -> bool:
-    """Return whether the root's URL comes from the profile rather than the environment."""
-    return not os.environ.get(URL_VARIABLE) and profile_path(os.environ).exists()
 
 
 def connect(*, timeout_s: float = 30.0) -> Client:

@@ -121,6 +121,33 @@ def test_a_mistaken_command_gets_advice(caller, arguments, advice):
     assert advice in caller.run(SWARM, *arguments).stderr
 
 
+@pytest.mark.parametrize("arguments", [["missing.py"], ["-m", "missing"]])
+def test_a_missing_program_gets_only_the_message_of_python(caller, arguments):
+    done = caller.run(SWARM, "python", *arguments)
+    assert done.returncode != 0
+    assert len(done.stderr.splitlines()) == 1, done.stderr
+
+
+def test_a_setup_error_is_a_few_lines_and_keeps_its_class(caller):
+    source = """
+import multiprocessing
+try:
+    multiprocessing.Pool().map(abs, [1])
+except Exception as error:
+    print(type(error).__name__)
+    raise
+"""
+    key = caller.lab.operate("keys", "add", "requester", "dave")
+    done = caller.run(SWARM, "python", "-c", source, SWARM_KEY=key)
+    assert (done.returncode, done.stdout) == (1, "ConfigurationError\n")
+    assert done.stderr.splitlines() == [
+        "error: the operator has not allowed you to send code",
+        "  The program stopped at <string>, line 4.",
+        "  ask the operator to run: swarm-root code allow dave",
+        "  To run the calls on this machine instead, use: swarm python --local",
+    ]
+
+
 def test_screens_show_the_calls_and_results_of_the_program(caller):
     source = """
 import multiprocessing

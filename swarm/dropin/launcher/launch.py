@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 import psutil
 
+from swarm.api.profile import has_login, uses_saved_login
 from swarm.dropin.launcher.runtime import find_python, prepare_runtime
 from swarm.dropin.options import parse_options
 from swarm.dropin.resuming.journal import read_hash_seed
@@ -31,6 +32,10 @@ def launch_program(
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
     launch = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}
+    launch["login"] = {
+        "is_local": is_local or not has_login(os.environ),
+        "has_saved_login": uses_saved_login(os.environ),
+    }
     if not is_dry_run:
         launch["address"] = _start_broker(is_local=is_local, budget_wei=parsed.job.budget_wei)
     variables = dict(os.environ, SWARM_LAUNCH=json.dumps(launch))

@@ -10,7 +10,7 @@ import multiprocessing.pool
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, cast
 
@@ -18,6 +18,7 @@ from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.runner import is_child
 from swarm.dropin.lanes.places import INTERPRETER_VARIABLES
 from swarm.dropin.launcher.dry_run import list_and_exit
+from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.proxy import Proxy
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS, parse_options
@@ -50,7 +51,18 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _replace_class(multiprocessing.pool.Pool, Pool)
     sys.meta_path.insert(0, _JoblibFinder())
     _detach_logger(logging.getLogger("swarm.pool"))
-    atexit.register(close_in_process, os.getpid(), lambda: broker.finish(has_failed=hasattr(sys, "last_value")))
+    has_file = sys.argv[0] not in ("-c", "-", "")
+    atexit.register(close_in_process, os.getpid(), lambda: _finish(broker, has_file=has_file))
+
+
+def shorten_setup_errors(launch: Mapping[str, Any]) -> None:
+    sys.excepthook = SetupErrorHook(**launch["login"])
+
+
+def _finish(broker: Proxy, *, has_file: bool) -> None:
+    # The main module gets its own loader once Python has found the script or the module.
+    is_missing = has_file and getattr(sys.modules.get("__main__"), "__loader__", None) is BuiltinImporter
+    broker.finish(has_failed=is_missing or hasattr(sys, "last_value"))
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

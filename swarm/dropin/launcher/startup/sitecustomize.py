@@ -6,20 +6,24 @@ import json
 import os
 import sys
 import traceback
+from collections.abc import Callable
 from importlib.machinery import PathFinder
 from types import ModuleType
 
 __all__: list[str] = []
 
 
-def _start() -> None:
+def _start() -> Callable[[], None]:
+    """Replace the pools, and return the step that must follow the environment's own ``sitecustomize``."""
     variables = {"PYTHONPATH": os.environ["PYTHONPATH"], "SWARM_LAUNCH": os.environ.pop("SWARM_LAUNCH")}
     launch = json.loads(variables["SWARM_LAUNCH"])
     sys.path.remove(os.path.dirname(__file__))
     os.environ["PYTHONPATH"] = launch["python_path"]  # the program's own subprocesses are ordinary ones
     if not launch["python_path"]:
         del os.environ["PYTHONPATH"]
-    _load_drop_ins(launch["runtime"]).replace_pools(launch, variables)
+    replacing = _load_drop_ins(launch["runtime"])
+    replacing.replace_pools(launch, variables)
+    return lambda: replacing.shorten_setup_errors(launch)
 
 
 def _load_drop_ins(runtime: str) -> ModuleType:
@@ -55,8 +59,9 @@ def _run_hidden_module() -> None:
 
 if __name__ == "sitecustomize":
     try:
-        _start()
+        _finish = _start()
     except Exception:  # noqa: BLE001 -- Python would go on, and run the program on this machine
         traceback.print_exc()
         os._exit(1)
-    _run_hidden_module()
+    _run_hidden_module()  # Ubuntu's replaces sys.excepthook
+    _finish()
