@@ -276,6 +276,7 @@ def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, 
     print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
     print_text("for a login link to its dashboard, run: swarm-root dashboard")
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
+    print_text(f"to also run the code that programs send: swarm-worker '{info.join_link}' --accept-code")
     if link_hint is not None and settings.lacks_public_url:
         _warn_local_link(link_hint)
     elif link_hint is not None:

@@ -80,9 +80,10 @@ class RootDisplay:
         say(f"The operator key is in {info.operator_key_file}")
         if login_note is not None:
             say(login_note[0].upper() + login_note[1:])
-        say("Workers need --accept-code to run the functions that requesters send.")
         say("\nTo add a worker, run:")
-        say(f"  swarm-worker '{info.join_link}'\n", wrap=False)
+        say(f"  swarm-worker '{info.join_link}'", wrap=False)
+        say("To add one that also runs the code that programs send (swarm python), run:")
+        say(f"  swarm-worker '{info.join_link}' --accept-code\n", wrap=False)
         if link_hint is not None:
             say(f"This link works only on this machine; {link_hint}.")
         if self._link_warning is not None:

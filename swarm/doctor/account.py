@@ -12,6 +12,7 @@ from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warnin
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.formatting.shell import quote
 from swarm.formatting.sizes import format_bytes
+from swarm.jobs.code_workers import explain_empty_job
 from swarm.model import Role, Status
 from swarm.protocol.alerts import UNSAFE_REPLICATION
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS
@@ -122,6 +123,11 @@ def _check_jobs(client: Client, *, shows_stalls: bool) -> Finding:
 
 def _explain_wait(client: Client, job: JobView, name: str) -> Finding:
     task = next(iter(client.tasks(job=job.id, status=Status.PENDING)), None)
-    if task is None:
+    if task is not None:
+        return warning("jobs", f"{name} is waiting: {client.why(task.id).get('message')}", f"swarm why {task.id}")
+    if job.counts.get(Status.WAITING):
         return ok("jobs", f"{name}: failed tasks are waiting to be retried")
-    return warning("jobs", f"{name} is waiting: {client.why(task.id).get('message')}", f"swarm why {task.id}")
+    if job.is_open and not job.total and (explanation := explain_empty_job(client, job)):
+        reason, remedy = explanation
+        return warning("jobs", f"{name} has no tasks yet; if it sends code, it is waiting: {reason}", remedy)
+    return ok("jobs", f"{name} is open for more tasks" if job.is_open else f"{name} has no waiting tasks")

@@ -1,6 +1,7 @@
 """Unchanged programs give the same output with ``swarm python``, and the drop-ins run what ``Pool`` refuses."""
 
 import importlib.metadata
+import itertools
 import os
 import shutil
 import signal
@@ -146,6 +147,25 @@ except Exception as error:
         "  ask the operator to run: swarm-root code allow dave",
         "  To run the calls on this machine instead, use: swarm python --local",
     ]
+
+
+def test_a_worker_that_refuses_the_code_is_named_while_the_program_waits(caller):
+    until(lambda: caller.client.kind_support("fn.code").workers, "the worker")
+    key = caller.lab.keys["carol"]
+    process = caller.start(SWARM, "python", "-c", "import multiprocessing as m; m.Pool().map(abs, [1])", SWARM_KEY=key)
+    refusal = " is online, but accepts no code from carol"
+    assert refusal in "".join(itertools.islice(process.stderr, 4))
+    assert refusal in caller.run(SWARM, "why", "last", SWARM_KEY=key).stdout
+    assert refusal in caller.run(SWARM, "workers", SWARM_KEY=key).stderr
+    findings = caller.run(SWARM, "doctor", SWARM_KEY=key).stdout
+    assert refusal in findings
+    assert "retried" not in findings
+    process.kill()
+
+    job = caller.client.open_job()
+    assert caller.run(SWARM, "why", job).stdout == "the job is open, but its program has submitted no task yet\n"
+    assert caller.run(SWARM, "workers").stderr == ""
+    caller.client.close_job(job)
 
 
 def test_screens_show_the_calls_and_results_of_the_program(caller):

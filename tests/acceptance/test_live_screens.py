@@ -37,6 +37,7 @@ def test_the_root_shows_its_link_and_its_workers(tmp_path):
         wait_for(root, "Waiting for workers…")
         assert root.lines[0] == f"The root is running at http://{bind}"
         link = re.fullmatch(r"  swarm-worker '(\S+)'", root.lines[root.lines.index("To add a worker, run:") + 1])[1]
+        assert f"  swarm-worker '{link}' --accept-code" in root.lines
         workers = {}
         for name in ("attic", "cellar"):
             options = ["--data", str(tmp_path / name), "--name", name, "--p2p", "off"]

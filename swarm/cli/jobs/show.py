@@ -29,6 +29,7 @@ from swarm.eth.amounts import format_eth
 from swarm.eth.descriptions import describe_budget, describe_cost, describe_step, merge_steps
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
+from swarm.jobs.code_workers import explain_empty_job
 from swarm.jobs.report import JobReport
 from swarm.model import TERMINAL, RefusalCode, Status
 from swarm.wire import EventView, JobView, TaskView
@@ -318,7 +319,13 @@ def _explain_task_or_job(client: Client, id_: str) -> dict[str, Any]:
         if exc.code != RefusalCode.NOT_FOUND:
             raise
     with explain_not_found(lambda _: SwarmError(f"the task or job {id_} was not found", hint="list jobs: swarm ls")):
-        client.job(id_)
+        job = client.job(id_)
+    if job.is_open and not job.total:
+        message = "the job is open, but its program has submitted no task yet"
+        if explanation := explain_empty_job(client, job):
+            reason, remedy = explanation
+            message += f"\nif it sends code, it is waiting for a worker: {reason}\n{remedy}"
+        return {"job": job.id, "message": message}
     firsts = (next(client.tasks(job=id_, status=status), None) for status in Status if status not in TERMINAL)
     oldest = min(filter(None, firsts), key=lambda task: (task.created_at, task.id), default=None)
     if oldest is None:

@@ -19,6 +19,7 @@ from swarm.eth.amounts import format_eth
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
 from swarm.formatting.sizes import format_bytes
+from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
 
 __all__: list[str] = []
 
@@ -145,6 +146,11 @@ def workers(as_json: bool) -> None:
     """List the swarm's workers."""
     with connect() as client:
         views = list(client.workers())
+        refusal = None
+        if views and not as_json and may_send_code(client):
+            owner = client.account().owner
+            if not has_accepting_worker(views, owner):  # otherwise, the others may be meant only for crawling
+                refusal = describe_refusing_workers(views, owner)
     if as_json:
         print_json_lines(views)
         return
@@ -152,6 +158,8 @@ def workers(as_json: bool) -> None:
     if sys.stdout.isatty():
         _print_functions(views)
         _print_senders(views)
+    if refusal is not None:
+        print_notice(f"{refusal}; {ACCEPT_HINT}")
     if any("earnings" in worker for worker in views) and len({worker["payout"] for worker in views}) < len(views):
         print_notice("workers that share a payout address show its total earnings")
     for worker in views:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import functools
 import locale
 import math
@@ -34,10 +35,11 @@ from swarm.dropin.options import Options
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.resuming.runs import STARTED_NS, Runs
-from swarm.errors import ConfigurationError
+from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.secrets import is_secret_variable
 from swarm.functions.imports import resolve_import
+from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers
 from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
 from swarm.pool.routes import format_worker_command
@@ -58,6 +60,8 @@ INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 #: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
 _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
+#: The list of all workers costs the root more than their count.
+_LISTING_INTERVAL_S: Final = 5.0
 _ENCODING_NOTICE: Final = (
     "Results may differ: open() uses {} in this program, but UTF-8 on workers.\n"
     "Pass encoding=... to it, or set PYTHONUTF8=1."
@@ -158,9 +162,13 @@ class OtherMachines(SharedSwarm):
             ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
         """
         labels = self.job_options.labels
+        listed_at = -math.inf
         while not self._count(run, labels).workers:
             command = format_worker_command("--accept-code", labels)
             NOTICES.add(f"Waiting for a worker that accepts your code. To start one, run:\n  {command}\n{LOCAL_HINT}")
+            if time.monotonic() - listed_at > _LISTING_INTERVAL_S:
+                listed_at = time.monotonic()
+                _name_refusing_workers(run)
             run.closed.sleep(CHECK_INTERVAL_S)
         is_trusted = self.job_options.trusted_only
         if is_trusted and not self._count(run, labels, trusted=True).workers:
@@ -319,6 +327,12 @@ class ThisMachine(LocalSwarm):
 
     def build_route(self, name: str) -> PickledRoute:
         return LocalPickledRoute(name=name, is_task=False, local=self._local)
+
+
+def _name_refusing_workers(run: Run) -> None:
+    with contextlib.suppress(ApiError):  # a root of 0.3.0 shows its workers only to operators
+        if refusal := describe_refusing_workers(run.client.workers(), run.client.account().owner):
+            NOTICES.add(f"{refusal}.\n{ACCEPT_HINT.capitalize()}.")
 
 
 def _has_module(project: Project, name: str) -> bool:
