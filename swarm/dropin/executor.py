@@ -17,6 +17,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 from swarm.dropin.core import Core
 from swarm.dropin.guest.runner import is_child
 from swarm.dropin.lanes.calls import FutureReceiver, Invocation, Receiver, Series
+from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.swarms import Processes
@@ -96,12 +97,15 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
         is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
-        series = Series(has_chunksize=chunksize > 1, has_chunks=chunksize > 1, is_frozen=is_frozen)
+        count = MapCount()
+        series = Series(has_chunksize=chunksize > 1, has_chunks=chunksize > 1, is_frozen=is_frozen, key=count)
         mapping = _Map(self, fn, series, timeout)
         rows = zip(*iterables, strict=False)
         chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
         for chunk in itertools.islice(chunks, buffersize):
             mapping.submit(chunk)
+        if buffersize is None:
+            count.size = series.count
         mapping.series.pickler = None  # it holds the last arguments
         return mapping.iterate(chunks, chunksize)
 

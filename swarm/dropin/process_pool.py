@@ -22,6 +22,7 @@ from typing import Any, Final
 from swarm.dropin.core import Core
 from swarm.dropin.guest.runner import is_child
 from swarm.dropin.lanes.calls import ChunkReceiver, Invocation, Receiver, Series
+from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.swarms import Processes
@@ -123,10 +124,13 @@ class Pool(multiprocessing.pool.Pool):
         if not hasattr(iterable, "__len__"):  # a generator may use this pool too
             iterable = list(iterable)
         is_frozen = type(iterable) in (list, tuple, range)
-        self._mapping.series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen)
+        count = MapCount()
+        series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, key=count)
+        self._mapping.series = series
         try:
             return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]
         finally:
+            count.size = series.count
             vars(self._mapping).clear()
 
     def _put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:

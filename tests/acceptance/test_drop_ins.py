@@ -3,6 +3,7 @@
 import importlib.metadata
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -20,6 +21,7 @@ from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_sent_code import Lab
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
+from tests.terminal import Terminal
 
 pytestmark = pytest.mark.xdist_group("drop_ins")  # so that the swarm is started only once
 
@@ -43,10 +45,13 @@ class Caller:
             for top in {file.parts[0] for file in distribution.files} - {".."}:
                 shutil.copytree(distribution.locate_file(top), site / top, ignore=shutil.ignore_patterns("test"))
 
-    def start(self, *command, **variables):
+    def build_environment(self, **variables):
         environment = {"SWARM_URL": self.lab.root.url, "SWARM_KEY": self.lab.keys["alice"], "HOME": str(self.home)}
         environment |= {"PATH": f"{self.home}/venv/bin:/usr/bin:/bin", "TZ": "Asia/Tokyo", "LAB_TOKEN": TOKEN}
-        environment |= {"PIP_CONFIG_FILE": os.devnull, **self.lab.index.environment, **variables}
+        return environment | {"PIP_CONFIG_FILE": os.devnull, **self.lab.index.environment, **variables}
+
+    def start(self, *command, **variables):
+        environment = self.build_environment(**variables)
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         process = subprocess.Popen(command, cwd=self.home, env=environment, text=True, **pipes)
         self.lab.scene.closing.enter_context(process)
@@ -166,6 +171,30 @@ def test_a_worker_that_refuses_the_code_is_named_while_the_program_waits(caller)
     assert caller.run(SWARM, "why", job).stdout == "the job is open, but its program has submitted no task yet\n"
     assert caller.run(SWARM, "workers").stderr == ""
     caller.client.close_job(job)
+
+
+GATED = """
+import concurrent.futures, multiprocessing, os, sys, time
+def wait(gate):
+    while gate and not os.path.exists(gate):
+        time.sleep(0.1)
+first, second, third = ([None] * count + [f"{sys.argv[1]}/gate{count}"] for count in (2, 4, 6))
+with multiprocessing.Pool() as pool:
+    pool.map(wait, first)
+    list(pool.imap(wait, second))
+with concurrent.futures.ProcessPoolExecutor() as executor:
+    list(executor.map(wait, third, chunksize=2))
+"""
+
+
+def test_the_last_row_has_a_total_only_if_it_is_known(caller, monkeypatch):
+    monkeypatch.chdir(caller.home)
+    with Terminal([str(SWARM), "python", "-c", GATED, str(caller.lab.granted)], caller.build_environment()) as terminal:
+        for count, row in ((2, "[0-2] of 3 calls"), (4, "[3-7] calls finished"), (6, "6 of 7 calls")):
+            until(lambda row=row: re.search(f"{row} · ", terminal.output), row)
+            (caller.lab.granted / f"gate{count}").touch()
+        assert terminal.wait() == 0
+    assert set(re.findall(r" of (\d+) \w+ · ", terminal.output)) == {"3", "7"}
 
 
 def test_screens_show_the_calls_and_results_of_the_program(caller):

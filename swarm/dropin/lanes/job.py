@@ -14,6 +14,7 @@ from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call, draft_group
+from swarm.dropin.lanes.counts import MapCount, count_progress
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
@@ -103,7 +104,9 @@ class JobLane(Lane):
 
     def poll(self, finished: int, submitted: int) -> None:
         if finished < submitted:
-            get_connections().report_calls(self.get_run().job, finished, submitted)
+            with self._lock:
+                keys = {call.map_key for group in self._running for call in group.calls}
+            get_connections().report_calls(self.get_run().job, *count_progress(keys, finished, submitted))
             self._place.recount(self.get_run())
 
     def use_idle(self) -> None:
@@ -179,8 +182,15 @@ class JobLane(Lane):
             outcome = exc
         with self._lock:
             del self._running[attempts.group]
+            if isinstance(outcome, Outcome):
+                self._count(attempts.group, outcome)
             attempts.tasks = []  # a cycle would keep the result in memory
         attempts.finish(outcome)
+
+    def _count(self, group: Group, outcome: Outcome) -> None:
+        for index in outcome.finished:
+            if isinstance(key := group.calls[index].map_key, MapCount):
+                key.finished += 1
 
     def _review(self, attempts: _Attempts, result: Result) -> Outcome:
         calls = attempts.group.calls

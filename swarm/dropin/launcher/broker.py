@@ -49,8 +49,8 @@ class Broker:
         self._progress.is_local = self._is_local or not connections.has_login(environment)
         return not self._progress.is_local
 
-    def report_calls(self, job: JobId, finished: int, submitted: int) -> None:
-        self._progress.set_calls(job, finished, submitted)
+    def report_calls(self, job: JobId, finished: int, total: int | None) -> None:
+        self._progress.set_calls(job, finished, total)
 
     def finish(self, *, has_failed: bool) -> None:
         self._progress.summarize(has_failed=has_failed)

@@ -37,8 +37,9 @@ class Progress:
         self._lock: Final = threading.Lock()
         self._unfinished: Final[collections.Counter[JobId]] = collections.Counter()
         self._finished: Final[collections.Counter[Status]] = collections.Counter()
-        #: The finished and the submitted calls of each drop-in. Most of its calls are not yet tasks.
-        self._calls: Final[dict[JobId, tuple[int, int]]] = {}
+        self._results: Final[collections.Counter[JobId]] = collections.Counter()
+        #: The finished calls of each drop-in, and their total if it is known. Most of its calls are not yet tasks.
+        self._calls: Final[dict[JobId, tuple[int, int | None]]] = {}
         self._workers: Final[set[str]] = set()
         self._function = ""
         self._is_terminal: Final = os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"
@@ -53,13 +54,14 @@ class Progress:
     def add_result(self, job: JobId, result: Result) -> None:
         with self._lock:
             self._unfinished[job] -= 1
+            self._results[job] += 1
             self._finished[result.status] += 1
             if worker := result.worker if result.manifest is None else result.manifest.worker:
                 self._workers.add(worker)
 
-    def set_calls(self, job: JobId, finished: int, submitted: int) -> None:
+    def set_calls(self, job: JobId, finished: int, total: int | None) -> None:
         with self._lock:
-            self._calls[job] = (finished, submitted)
+            self._calls[job] = (finished, total)
 
     def end_job(self, job: JobId) -> None:
         with self._lock:
@@ -97,11 +99,12 @@ class Progress:
             os.write(_STDERR, f"{summary}\n".encode())
 
     def _describe_counts(self) -> str:
-        unfinished = +self._unfinished
-        if calls := [self._calls[job] for job in unfinished if job in self._calls]:
-            finished, submitted = map(sum, zip(*calls, strict=True))
-            return f"{finished:,} of {submitted:,} calls"
-        return f"{self._finished.total():,} of {self._finished.total() + unfinished.total():,} tasks"
+        counts = [self._calls.get(job, (self._results[job], None)) for job in +self._unfinished]
+        finished = sum(count for count, _ in counts)
+        totals = [total for _, total in counts if total is not None]
+        if len(totals) < len(counts):
+            return f"{number_of(finished, 'call', grouped=True)} finished"
+        return f"{finished:,} of {number_of(sum(totals), 'call', grouped=True)}"
 
     def _describe_machines(self) -> str:
         if self.is_local:

@@ -1,0 +1,38 @@
+"""The counts of calls that ``swarm python`` shows."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import attrs
+
+__all__: list[str] = []
+
+
+@attrs.define(eq=False)
+class MapCount:
+    """The key of a series that gets all of its calls at once.
+
+    Attributes:
+        size: The number of its calls, or None while they are being submitted.
+        finished: The number of those that have run.
+    """
+
+    size: int | None = None
+    finished: int = 0
+
+
+def count_progress(keys: Collection[object], finished: int, submitted: int) -> tuple[int, int | None]:
+    """Return the finished calls and the total of the running maps. If a total is unknown, count the pool's calls.
+
+    Args:
+        keys: The keys of the running calls' series.
+        finished: The number of the pool's calls that have finished.
+        submitted: The number of those that it has scheduled.
+    """
+    maps = [key for key in keys if isinstance(key, MapCount) and key.size is not None]
+    if not maps or len(maps) < len(keys):
+        return finished, None
+    total = sum(one.size or 0 for one in maps)
+    # A call whose result is reused is never scheduled, but it is finished too.
+    return max(sum(one.finished for one in maps), total - (submitted - finished)), total
