@@ -29,7 +29,7 @@ def open_local_client(environment: Mapping[str, str], processes: int = 0, labels
     return open_local(settings, environment)
 
 
-def report_calls(job: str, finished: int, total: int | None) -> None:
+def report_calls(job: str, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:
     """Take the progress of a drop-in. Only ``swarm python`` shows it."""
 
 

@@ -187,7 +187,7 @@ with concurrent.futures.ProcessPoolExecutor() as executor:
 """
 
 
-def test_the_last_row_has_a_total_only_if_it_is_known(caller, monkeypatch):
+def test_the_last_row_has_only_known_totals_and_the_summary_counts_all_calls(caller, monkeypatch):
     monkeypatch.chdir(caller.home)
     with Terminal([str(SWARM), "python", "-c", GATED, str(caller.lab.granted)], caller.build_environment()) as terminal:
         for count, row in ((2, "[0-2] of 3 calls"), (4, "[3-7] calls finished"), (6, "6 of 7 calls")):
@@ -195,6 +195,7 @@ def test_the_last_row_has_a_total_only_if_it_is_known(caller, monkeypatch):
             (caller.lab.granted / f"gate{count}").touch()
         assert terminal.wait() == 0
     assert set(re.findall(r" of (\d+) \w+ · ", terminal.output)) == {"3", "7"}
+    assert re.search(r"15 calls on 1 machine took .+ in total; the program took ", terminal.output)
 
 
 def test_screens_show_the_calls_and_results_of_the_program(caller):

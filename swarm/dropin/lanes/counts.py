@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import collections
 from collections.abc import Collection
+from typing import Final
 
 import attrs
+
+from swarm.model import JobId
 
 __all__: list[str] = []
 
@@ -20,6 +24,18 @@ class MapCount:
 
     size: int | None = None
     finished: int = 0
+
+
+@attrs.define
+class Work:
+    """The calls that a job has run, and their total time."""
+
+    calls: int = 0
+    took_s: float = 0.0
+
+
+#: The work of each of the program's jobs. Only a job's own lane changes its entry.
+WORK: Final[collections.defaultdict[JobId, Work]] = collections.defaultdict(Work)
 
 
 def count_progress(keys: Collection[object], finished: int, submitted: int) -> tuple[int, int | None]:

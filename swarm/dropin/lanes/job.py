@@ -14,7 +14,7 @@ from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call, draft_group
-from swarm.dropin.lanes.counts import MapCount, count_progress
+from swarm.dropin.lanes.counts import WORK, MapCount, count_progress
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
@@ -106,7 +106,12 @@ class JobLane(Lane):
         if finished < submitted:
             with self._lock:
                 keys = {call.map_key for group in self._running for call in group.calls}
-            get_connections().report_calls(self.get_run().job, *count_progress(keys, finished, submitted))
+            get_connections().report_calls(
+                self.get_run().job,
+                *count_progress(keys, finished, submitted),
+                unfinished=submitted - finished,
+                processes=self.size,
+            )
             self._place.recount(self.get_run())
 
     def use_idle(self) -> None:
@@ -188,6 +193,9 @@ class JobLane(Lane):
         attempts.finish(outcome)
 
     def _count(self, group: Group, outcome: Outcome) -> None:
+        work = WORK[self.get_run().job]
+        work.calls += len(outcome.finished)
+        work.took_s += outcome.took_s or 0.0
         for index in outcome.finished:
             if isinstance(key := group.calls[index].map_key, MapCount):
                 key.finished += 1

@@ -14,6 +14,7 @@ from typing import Any, Final
 import psutil
 
 from swarm.client import Client
+from swarm.dropin.lanes.counts import Work
 from swarm.dropin.launcher.budget import Budget
 from swarm.dropin.launcher.progress import Progress
 from swarm.dropin.launcher.proxy import Reply, send
@@ -49,11 +50,12 @@ class Broker:
         self._progress.is_local = self._is_local or not connections.has_login(environment)
         return not self._progress.is_local
 
-    def report_calls(self, job: JobId, finished: int, total: int | None) -> None:
+    def report_calls(self, job: JobId, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:
         self._progress.set_calls(job, finished, total)
+        self._progress.note_demand(job, unfinished, processes)
 
-    def finish(self, *, has_failed: bool) -> None:
-        self._progress.summarize(has_failed=has_failed)
+    def finish(self, work: Mapping[JobId, Work], elapsed_s: float, *, has_failed: bool, is_resumed: bool) -> None:
+        self._progress.summarize(work, elapsed_s, has_failed=has_failed, is_resumed=is_resumed)
 
     def run(self, listener: socket.socket, program: psutil.Process) -> None:
         """Serve requests until the program has ended."""

@@ -8,6 +8,7 @@ import secrets
 import shutil
 import socket
 import tempfile
+import time
 import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -27,11 +28,13 @@ def launch_program(
     arguments: Sequence[str], options: Mapping[str, Any], *, is_local: bool, is_dry_run: bool = False
 ) -> NoReturn:
     """Run ``python`` with some arguments. ``options`` are keyword arguments for all of its pools."""
+    started_at = time.monotonic()
     parsed = parse_options(**options)
     options = {**options, "files": parsed.files, "read": parsed.read}  # the program may change its directory
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
-    launch = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}
+    launch: dict[str, Any] = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}
+    launch["started_at"] = started_at
     launch["login"] = {
         "is_local": is_local or not has_login(os.environ),
         "has_saved_login": uses_saved_login(os.environ),

@@ -1,4 +1,4 @@
-"""The progress line of ``swarm python``.
+"""The progress line and the summary of ``swarm python``.
 
 The program writes to the same terminal, so the line has the last row to itself, outside of the scrolling region.
 """
@@ -7,12 +7,16 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import math
 import os
 import threading
+from collections.abc import Mapping
 from typing import Final
 
 from swarm.client import Result
+from swarm.dropin.lanes.counts import Work
 from swarm.formatting.counts import number_of
+from swarm.formatting.durations import format_run_time
 from swarm.formatting.terminal import escape_line
 from swarm.model import JobId, Status
 
@@ -23,6 +27,13 @@ _SAVE: Final = "\x1b7"
 _RESTORE: Final = "\x1b8"
 #: Moves down and up again, which scrolls if the cursor is in the last row.
 _MAKE_ROOM: Final = "\x1bD\x1bM"
+#: Splitting calls that are shorter on average would save less than further processes take to start.
+_LONG_CALL_S: Final = 3.0
+_SPLIT_ADVICE: Final = (
+    "It made at most {peak} at a time, but the pool had {processes:,} processes.\n"
+    "To use them all, split the work into at least {processes:,} calls that run together.\n"
+    "Note that os.cpu_count() counts only the cores of this machine."
+)
 
 
 class Progress:
@@ -40,6 +51,10 @@ class Progress:
         self._results: Final[collections.Counter[JobId]] = collections.Counter()
         #: The finished calls of each drop-in, and their total if it is known. Most of its calls are not yet tasks.
         self._calls: Final[dict[JobId, tuple[int, int | None]]] = {}
+        #: The unfinished calls of each drop-in, their largest sum so far, and the fewest processes that a pool has had.
+        self._demand: Final[dict[JobId, int]] = {}
+        self._peak_calls = 0
+        self._processes = math.inf
         self._workers: Final[set[str]] = set()
         self._function = ""
         self._is_terminal: Final = os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"
@@ -63,9 +78,16 @@ class Progress:
         with self._lock:
             self._calls[job] = (finished, total)
 
+    def note_demand(self, job: JobId, unfinished: int, processes: int) -> None:
+        with self._lock:
+            self._demand[job] = unfinished
+            self._peak_calls = max(self._peak_calls, sum(self._demand.values()))
+            self._processes = min(self._processes, processes)
+
     def end_job(self, job: JobId) -> None:
         with self._lock:
             del self._unfinished[job]
+            self._demand.pop(job, None)
 
     def draw(self, *, is_visible: bool) -> None:
         """Show the line while tasks are unfinished, and otherwise give its row back."""
@@ -83,7 +105,7 @@ class Progress:
             self._rows = rows
             os.write(_STDERR, text.encode())
 
-    def summarize(self, *, has_failed: bool = False) -> None:
+    def summarize(self, work: Mapping[JobId, Work], elapsed_s: float, *, has_failed: bool, is_resumed: bool) -> None:
         self._unfinished.clear()
         self.draw(is_visible=False)
         if has_failed:
@@ -91,12 +113,30 @@ class Progress:
         if self.is_local is None:
             summary = "Nothing ran on workers, because the program used no pool of processes."
         elif self._is_terminal and self._workers:
-            completed = number_of(self._finished[Status.COMPLETED], "task", grouped=True)
-            summary = f"{completed} completed on {self._describe_machines()}."
+            summary = self.describe_run(work, elapsed_s, is_resumed=is_resumed)
         else:
             return
         with contextlib.suppress(OSError):
             os.write(_STDERR, f"{summary}\n".encode())
+
+    def describe_run(self, work: Mapping[JobId, Work], elapsed_s: float, *, is_resumed: bool = False) -> str:
+        """Return the summary. ``work`` lacks the jobs of ``swarm.Pool`` and those of the program's forks."""
+        machines = self._describe_machines()
+        if not self._results.keys() <= work.keys():
+            return f"{number_of(self._finished[Status.COMPLETED], 'task', grouped=True)} completed on {machines}."
+        calls = sum(one.calls for one in work.values())
+        took_s = sum(one.took_s for one in work.values())
+        summary = (
+            f"{number_of(calls, 'call', grouped=True)} on {machines} took {format_run_time(took_s)} in total; "
+            f"the program took {format_run_time(elapsed_s)}."
+        )
+        # A resumed run makes only the calls that remain, and python would not use this machine any better.
+        if is_resumed or self.is_local or not calls or took_s / calls < _LONG_CALL_S:
+            return summary
+        if 0 < self._peak_calls < self._processes:
+            peak = number_of(self._peak_calls, "long call", grouped=True)
+            return f"{summary}\n{_SPLIT_ADVICE.format(peak=peak, processes=self._processes)}"
+        return summary
 
     def _describe_counts(self) -> str:
         counts = [self._calls.get(job, (self._results[job], None)) for job in +self._unfinished]

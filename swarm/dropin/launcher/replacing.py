@@ -9,6 +9,7 @@ import logging
 import multiprocessing.pool
 import os
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder
 from types import ModuleType
@@ -16,6 +17,7 @@ from typing import Any, cast
 
 from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.runner import is_child
+from swarm.dropin.lanes.counts import WORK
 from swarm.dropin.lanes.places import INTERPRETER_VARIABLES
 from swarm.dropin.launcher.dry_run import list_and_exit
 from swarm.dropin.launcher.errors import SetupErrorHook
@@ -52,17 +54,18 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     sys.meta_path.insert(0, _JoblibFinder())
     _detach_logger(logging.getLogger("swarm.pool"))
     has_file = sys.argv[0] not in ("-c", "-", "")
-    atexit.register(close_in_process, os.getpid(), lambda: _finish(broker, has_file=has_file))
+    atexit.register(close_in_process, os.getpid(), lambda: _finish(broker, launch["started_at"], has_file=has_file))
 
 
 def shorten_setup_errors(launch: Mapping[str, Any]) -> None:
     sys.excepthook = SetupErrorHook(**launch["login"])
 
 
-def _finish(broker: Proxy, *, has_file: bool) -> None:
+def _finish(broker: Proxy, started_at: float, *, has_file: bool) -> None:
     # The main module gets its own loader once Python has found the script or the module.
     is_missing = has_file and getattr(sys.modules.get("__main__"), "__loader__", None) is BuiltinImporter
-    broker.finish(has_failed=is_missing or hasattr(sys, "last_value"))
+    has_failed = is_missing or hasattr(sys, "last_value")
+    broker.finish(dict(WORK), time.monotonic() - started_at, has_failed=has_failed, is_resumed=DEFAULTS["resume"])
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

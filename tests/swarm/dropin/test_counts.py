@@ -2,7 +2,10 @@
 
 import pytest
 
-from swarm.dropin.lanes.counts import MapCount, count_progress
+from swarm.api.results import Result
+from swarm.dropin.lanes.counts import MapCount, Work, count_progress
+from swarm.dropin.launcher.progress import Progress
+from swarm.model import Status
 
 
 @pytest.mark.parametrize(
@@ -18,3 +21,42 @@ from swarm.dropin.lanes.counts import MapCount, count_progress
 )
 def test_only_complete_maps_have_a_total(keys, finished, submitted, expected):
     assert count_progress(keys, finished, submitted) == expected
+
+
+def summarize(*demands, call_s=4.0, is_local=False, is_resumed=False):
+    """Return the summary of pools that are open together. Each demand has a pool's calls and its processes."""
+    progress = Progress()
+    progress.is_local = is_local
+    work = {}
+    for job, (calls, processes) in enumerate(demands):
+        progress.note_demand(job, calls, processes)
+        progress.add_result(job, Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
+        work[job] = Work(calls, calls * call_s)
+    return progress.describe_run(work, 5.0, is_resumed=is_resumed).splitlines()
+
+
+def test_a_program_with_few_long_calls_is_told_to_split_them():
+    assert summarize((2, 8))[:2] == [
+        "2 calls on 1 machine took 8.0 s in total; the program took 5.0 s.",
+        "It made at most 2 long calls at a time, but the pool had 8 processes.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("demands", "options"),
+    [
+        pytest.param([(8, 8)], {}, id="enough calls"),
+        pytest.param([(4, 8), (4, 8)], {}, id="enough in two pools"),
+        pytest.param([(2, 8)], {"call_s": 0.5}, id="short calls"),
+        pytest.param([(2, 8)], {"is_local": True}, id="local"),
+        pytest.param([(2, 8)], {"is_resumed": True}, id="resumed"),
+    ],
+)
+def test_other_programs_get_no_advice(demands, options):
+    assert len(summarize(*demands, **options)) == 1
+
+
+def test_the_summary_counts_tasks_if_it_would_miss_some_calls():
+    progress = Progress()
+    progress.add_result("of a fork", Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
+    assert progress.describe_run({}, 5.0) == "1 task completed on 1 machine."
