@@ -25,7 +25,10 @@ _TOKEN_NAME: Final = re.compile(r"(?i)token$")
 #: These names look sensitive, but their values seldom are.
 _PUBLIC_NAME: Final = re.compile(r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(next|page)_?token$")
 #: Even a number or a word may be a secret if its variable has such a name.
-_SUSPECT_NAME: Final = re.compile(r"(?i)(?<![a-z])(auth|cred|pass|pepper|pin|priv|pw|salt)|(?<!by)pass$|pwd?$")
+_SUSPECT_NAME: Final = re.compile(
+    r"(?i)(?<![a-z])(auth|cred(s|entials?)?|pass(code|wd|word)?|pepper|pin|priv(ate)?|pwd?|salt)(?![a-z])"
+    r"|(?<!by)pass$|pwd?$"
+)
 _SPECIAL_TOKEN: Final = re.compile(r"<[\w|/ ▁-]*>|\[[A-Z_]+\]")
 #: The gap in a template, an example, or the name of another variable.
 _PLACEHOLDER: Final = re.compile(

@@ -32,6 +32,8 @@ PLAIN = {
     "DATA": "/srv/data/2024/run_17",
     "JAVA_OPTS": "-Xmx4g -Dfile.encoding=UTF8",
     "EMPTY": "",
+    "AUTHOR": "Ana",
+    "NUM_PASSES": "3",
     "AUTH_ENABLED": "true",
 }
 
