@@ -62,4 +62,6 @@ def test_the_warning_about_tls_follows_the_link(world):
     assert world.display.describe({"event": "door_without_tls", "level": "warning", "bind": "B", "todo": "fix"}) is None
     info = Ready(door="URL", peer_id=None, operator_key_file="FILE", join_link="LINK")
     world.display.show_ready(info, link_hint=None, login_note=None)
-    assert world.stream.getvalue().endswith("'LINK'\n\nwarning: Connections to B are not encrypted.\n  Fix\n")
+    assert world.stream.getvalue().endswith(
+        "'LINK' --accept-code\n\nwarning: Connections to B are not encrypted.\n  Fix\n"
+    )
