@@ -25,6 +25,7 @@ _MAX_KNOWN_BYTES: Final = 32_000_000
 _MAX_PACKED: Final = 16
 #: A task lists each of its uploaded parts, and its size is limited.
 MAX_PARTS: Final = 64
+_NUMBERS: Final = frozenset({bool, float, int})
 
 
 @attrs.define(eq=False)
@@ -105,7 +106,8 @@ class CallPickler:
             while len(data := (pickled := self._pickle(arguments, count)).data) > MAX_INLINE_PART_BYTES:
                 self._link(count, arguments, pickled)
                 count += 1
-        self._check(data)
+        if kwargs or not _NUMBERS.issuperset(map(type, args)):  # the search would slow down the shortest calls
+            self._check(data)
         return [link.part for link in chain[:count]], data
 
     def forget(self) -> None:
