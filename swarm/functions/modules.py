@@ -5,6 +5,7 @@ Only a child process does this.
 
 from __future__ import annotations
 
+import builtins
 import functools
 import importlib
 import importlib.util
@@ -92,6 +93,7 @@ def _run_script(file: str, name: str) -> ModuleType:
     loader = SourceFileLoader(name, file) if os.path.isfile(file) else zipimport.zipimporter(os.path.dirname(file))
     module = sys.modules[name] = ModuleType(name)
     module.__file__ = file
+    vars(module)["__builtins__"] = builtins  # under swarm python, exec would add this package's own
     exec(compile(loader.get_data(file), file, "exec", dont_inherit=True), vars(module))  # noqa: S102 -- the caller's own
     return module
 

@@ -23,15 +23,12 @@ from swarm.dropin.launcher.dry_run import list_and_exit
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.proxy import Proxy
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.options import DEFAULTS, parse_options
+from swarm.dropin.options import DEFAULTS
 from swarm.dropin.process_pool import Pool
 from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import replace_connections
 
 __all__: list[str] = []
-
-# Cache the limits of these options. Reading them needs an import within msgspec, which is hidden once the program runs.
-parse_options(name="name", labels=["label"])
 
 
 def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> None:

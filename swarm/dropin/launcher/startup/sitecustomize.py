@@ -1,11 +1,11 @@
 """The module that Python runs before the program of ``swarm python``, because its directory is on ``PYTHONPATH``."""
 
+import gc
 import importlib
 import importlib.util
 import json
 import os
 import sys
-import traceback
 from collections.abc import Callable
 from importlib.machinery import PathFinder
 from types import ModuleType
@@ -17,36 +17,29 @@ def _start() -> Callable[[], None]:
     """Replace the pools, and return the step that must follow the environment's own ``sitecustomize``."""
     variables = {"PYTHONPATH": os.environ["PYTHONPATH"], "SWARM_LAUNCH": os.environ.pop("SWARM_LAUNCH")}
     launch = json.loads(variables["SWARM_LAUNCH"])
+    imports = importlib.import_module("swarm_imports")
+    del sys.modules[imports.__name__]
     sys.path.remove(os.path.dirname(__file__))
     os.environ["PYTHONPATH"] = launch["python_path"]  # the program's own subprocesses are ordinary ones
     if not launch["python_path"]:
         del os.environ["PYTHONPATH"]
-    replacing = _load_drop_ins(launch["runtime"])
+    replacing = _load_drop_ins(imports, launch["runtime"])
     replacing.replace_pools(launch, variables)
     return lambda: replacing.shorten_setup_errors(launch)
 
 
-def _load_drop_ins(runtime: str) -> ModuleType:
-    """Import the drop-ins with their own packages, and then let the program import other modules of those names."""
-    private = {name.partition(".")[0] for name in os.listdir(runtime)} - {"swarm"}
-    earlier = _remove_modules(private)
-    loaded = set(sys.modules)
-    sys.path.insert(0, runtime)
-    module = importlib.import_module("swarm.dropin.launcher.replacing")
-    sys.path.remove(runtime)
+def _load_drop_ins(imports: ModuleType, runtime: str) -> ModuleType:
     directory = os.path.dirname(os.path.realpath(sys.argv[0])) if os.path.isfile(sys.argv[0]) else os.getcwd()
-    for name in sys.modules.keys() - loaded:
-        if os.path.isfile(f"{directory}/{name}.py") or os.path.isfile(f"{directory}/{name}/__init__.py"):
-            private.add(name)  # such as the program's own secrets.py
-    if "swarm" in private and os.path.realpath(f"{directory}/swarm") != os.path.realpath(f"{runtime}/swarm"):
+    is_this_project = os.path.realpath(f"{directory}/swarm") == os.path.realpath(f"{runtime}/swarm")
+    if imports.has_module(directory, "swarm") and not is_this_project:
         sys.stderr.write("warning: swarm python hides the program's own module swarm; if it is imported, rename it\n")
-    _remove_modules(private - {"swarm"})
-    sys.modules.update(earlier)
+    collects_garbage = gc.isenabled()
+    gc.disable()  # imports leave almost none
+    imports.install(runtime, directory)
+    module = importlib.import_module("swarm.dropin.launcher.replacing")
+    if collects_garbage:
+        gc.enable()
     return module
-
-
-def _remove_modules(packages: set[str]) -> dict[str, ModuleType]:
-    return {name: sys.modules.pop(name) for name in list(sys.modules) if name.partition(".")[0] in packages}
 
 
 def _run_hidden_module() -> None:
@@ -61,7 +54,7 @@ if __name__ == "sitecustomize":
     try:
         _finish = _start()
     except Exception:  # noqa: BLE001 -- Python would go on, and run the program on this machine
-        traceback.print_exc()
+        sys.excepthook(*sys.exc_info())
         os._exit(1)
     _run_hidden_module()  # Ubuntu's replaces sys.excepthook
     _finish()
