@@ -37,7 +37,7 @@ SNAPSHOTS: Final = PROJECT / "tests" / "upgrade" / "api"
 PACKAGES: Final = ("swarm", "rendezvous")
 ROUTE_TABLES: Final = ("rendezvous.door.routes:ROUTES", "rendezvous.dashboard.app:PAGES")
 PROGRAMS: Final = {
-    "swarm": "swarm.cli.swarm:cli",
+    "swarm": "swarm.cli.commands:cli",
     "swarm-root": "rendezvous.cli:cli",
     "swarm-worker": "swarm.cli.worker:worker",
     **{f"swarm-worker {name}": f"swarm.cli.worker_money:{name}" for name in ("wallet", "redeem", "release")},

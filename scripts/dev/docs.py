@@ -33,7 +33,7 @@ from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
 from scripts.dev.findings_page import findings
-from swarm.cli.swarm import cli as swarm_cli
+from swarm.cli.commands import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.pause import pause, resume
 from swarm.cli.worker.program import install_service, remove_service

@@ -365,6 +365,12 @@ MOVED: Final = {
     "swarm.worker.voucher_book": "swarm.worker.payments.voucher_store",
 }
 RENAMED: Final = {
+    "swarm.api.profile:PATH_VARIABLE": "swarm.api.login:PATH_VARIABLE",
+    "swarm.api.profile:has_login": "swarm.api.login:has_login",
+    "swarm.api.profile:uses_saved_login": "swarm.api.login:uses_saved_login",
+    "swarm.cli.swarm:COMMANDS": "swarm.cli.commands:COMMANDS",
+    "swarm.cli.swarm:COMMAND_ALIASES": "swarm.cli.commands:COMMAND_ALIASES",
+    "swarm.cli.swarm:cli": "swarm.cli.commands:cli",
     "swarm.api.address:door_address": "swarm.api.address:normalize_root_url",
     "swarm.api.address:key_line": "swarm.api.address:parse_api_key",
     "swarm.api.calls:CALL_S": "swarm.api.calls:REQUEST_TIMEOUT_S",

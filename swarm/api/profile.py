@@ -9,23 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
 import orjson
 
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
+from swarm.api.login import KEY_VARIABLE, URL_VARIABLE, locate_profile
 from swarm.errors import ConfigurationError
-from swarm.process.xdg import get_xdg_home
 from swarm.storage.outfile import open_outfile
 from swarm.urls.canonical import is_this_machine
 
 __all__ = ["Profile", "is_plain", "profile_path", "read_profile", "write_profile"]
-
-URL_VARIABLE: Final = "SWARM_URL"
-KEY_VARIABLE: Final = "SWARM_KEY"
-PATH_VARIABLE: Final = "SWARM_PROFILE"
 
 
 @attrs.frozen(kw_only=True)
@@ -37,24 +32,12 @@ class Profile:
 
 
 def profile_path(environment: Mapping[str, str]) -> Path:
-    if path := environment.get(PATH_VARIABLE):
-        return Path(path).expanduser()
-    return get_xdg_home("config", environment) / "swarm" / "profile.json"
+    return Path(locate_profile(environment))
 
 
 def roots_path(environment: Mapping[str, str]) -> Path:
     """Return the file beside the profile that keeps a cluster's signed root URLs."""
     return profile_path(environment).with_suffix(".roots.json")
-
-
-def has_login(environment: Mapping[str, str]) -> bool:
-    """Return whether a profile or the environment configures a root."""
-    return bool(environment.get(URL_VARIABLE) or environment.get(KEY_VARIABLE)) or profile_path(environment).exists()
-
-
-def uses_saved_login(environment: Mapping[str, str]) -> bool:
-    """Return whether the root's URL comes from the profile rather than the environment."""
-    return not environment.get(URL_VARIABLE) and profile_path(environment).exists()
 
 
 def read_profile(environment: Mapping[str, str]) -> Profile:

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.api.profile import has_login, read_profile, roots_path, uses_saved_login
+from swarm.api.login import has_login, uses_saved_login
+from swarm.api.profile import read_profile, roots_path
 from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
 from swarm.errors import (

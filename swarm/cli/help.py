@@ -17,7 +17,7 @@ COMMAND_SECTIONS: Final[HelpSections] = {
 
 #: The options that ``-h`` lists, for each command that has more than a dozen.
 COMMON_OPTIONS: Final = {
-    "python": "--local --read --files --resume --dry-run --env --trust-results --name --label --trusted-only "
+    "python": "--local --with-local --read --files --resume --dry-run --env --trust-results --label --trusted-only "
     "--reward --budget",
     "try": "-e --each --auto --example --markdown --jsonld --links --render --wait-for -H --cookie --format",
     "crawl": "-e --each --auto --markdown -o --next --detail --detail-extract --include --max-pages --render --rate",

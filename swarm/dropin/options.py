@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.dropin.files.rules import check_overlap, check_paths
+from swarm.dropin.with_local import resolve_with_local
 from swarm.errors import ConfigurationError
 from swarm.jobs.job_options import JobOptions
 from swarm.model import Settle
@@ -32,6 +33,7 @@ class Options:
     files: tuple[str, ...] = ()
     resumes: bool = False
     read: tuple[str, ...] = ()
+    with_local: bool | None = None
 
 
 def parse_options(**options: Any) -> Options:
@@ -54,6 +56,7 @@ def _parse(
     files: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
     resume: bool = False,
     read: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
+    with_local: bool | None = None,
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -70,4 +73,4 @@ def _parse(
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
     read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
     check_overlap(paths, read_only)
-    return Options(job, client, variables, trust_results, paths, resume, read_only)
+    return Options(job, client, variables, trust_results, paths, resume, read_only, resolve_with_local(with_local))

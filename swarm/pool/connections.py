@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarm.api.connection import MAX_RETRY_DELAY_S
-from swarm.api.profile import has_login as has_login  # noqa: PLC0414 -- pools ask this module
+from swarm.api.login import has_login as has_login  # noqa: PLC0414 -- pools ask this module
 from swarm.api.profile import read_profile, roots_path
 from swarm.client import Client
 from swarm.local import LocalClient, LocalSettings, open_local

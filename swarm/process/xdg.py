@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 __all__: list[str] = []
 
+_Kind = Literal["cache", "config", "data", "state"]
 _DEFAULTS: Final = {"cache": "~/.cache", "config": "~/.config", "data": "~/.local/share", "state": "~/.local/state"}
 
 
-def get_xdg_home(
-    kind: Literal["cache", "config", "data", "state"], environment: Mapping[str, str] = os.environ
-) -> Path:
+def locate_xdg_home(kind: _Kind, environment: Mapping[str, str] = os.environ) -> str:
     """Return one of the XDG base directories. It begins with a tilde if the user has no home directory."""
-    return Path(os.path.expanduser(environment.get(f"XDG_{kind.upper()}_HOME") or _DEFAULTS[kind]))
+    return os.path.expanduser(environment.get(f"XDG_{kind.upper()}_HOME") or _DEFAULTS[kind])
+
+
+def get_xdg_home(kind: _Kind, environment: Mapping[str, str] = os.environ) -> Path:
+    from pathlib import Path  # swarm python starts without it
+
+    return Path(locate_xdg_home(kind, environment))

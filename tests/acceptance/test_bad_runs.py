@@ -14,7 +14,7 @@ import pytest
 
 from swarm import crawl
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.client import Client
 from swarm.errors import BadRun
 from tests.acceptance.harness import Scene, until

@@ -6,7 +6,7 @@ import shlex
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from tests.sites import open_site, reply
 
 

@@ -4,7 +4,7 @@ from urllib.parse import parse_qs
 
 from swarm import crawl
 from swarm.cli.base import run as run_command
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.client import Client
 from tests.acceptance.harness import Scene
 from tests.conformance.test_generated_logins import Club

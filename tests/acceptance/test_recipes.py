@@ -12,7 +12,7 @@ import duckdb
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from tests.acceptance.harness import Scene
 from tests.recipes import BOOKS, ITEMS, ORDERS, PASSWORD, QUOTES, build_site, read_recipes, read_rows
 from tests.sites import open_site

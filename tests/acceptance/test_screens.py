@@ -7,7 +7,7 @@ import pytest
 
 from rendezvous.cli import run as run_root
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.client import Client
 from swarm.wire import NewTask
 from tests.acceptance.harness import Scene, command

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from tests.fake_api import KEY, FakeApi
 
 LISTS = Path(__file__).parent / "lists"

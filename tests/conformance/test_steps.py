@@ -13,8 +13,8 @@ import pytest
 
 from swarm import crawl
 from swarm.cli.base import run
+from swarm.cli.commands import cli
 from swarm.cli.crawling.export_process import export
-from swarm.cli.swarm import cli
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import submission_of
 from swarm.errors import BadRun

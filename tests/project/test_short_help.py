@@ -9,7 +9,7 @@ import click
 import pytest
 
 from rendezvous.cli import cli as root_cli
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.cli.worker.program import worker
 from tests.preloaded import run
 

@@ -14,7 +14,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.content.calls import Call
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome

@@ -14,7 +14,7 @@ import yaml
 
 from rendezvous.api.metrics import METRICS
 from rendezvous.cli import cli as root_cli
-from swarm.cli.swarm import cli as swarm_cli
+from swarm.cli.commands import cli as swarm_cli
 
 DEPLOY: Final = Path(__file__).resolve().parents[2] / "deploy"
 DASHBOARD: Final = json.loads((DEPLOY / "grafana" / "task-swarm.json").read_text())

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from tests.command import CommandResult, Swarm
 from tests.fake_api import KEY, FakeApi
 

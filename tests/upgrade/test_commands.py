@@ -24,7 +24,7 @@ from warcio.archiveiterator import ArchiveIterator
 
 import swarm
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.client import Client
 from tests.acceptance.harness import Root, Scene, until
 from tests.postgres import find_binary

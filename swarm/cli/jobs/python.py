@@ -6,14 +6,31 @@ import difflib
 import itertools
 import os
 import re
+from collections.abc import Callable
 from typing import Any
 
 import click
 
 from swarm.cli.base import Command
+from swarm.cli.jobs.python_options import OPTIONS, PLACES, start_program
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
+
+
+def _add_options(function: Callable[..., None]) -> Callable[..., None]:
+    for flag, option in reversed(OPTIONS.items()):
+        add_option = click.option(
+            flag,
+            option.name,
+            is_flag=option.is_flag or None,  # False would make the value optional
+            multiple=option.is_repeatable,
+            metavar=option.metavar,
+            type=click.Choice(option.choices) if option.choices else None,
+            help=option.help,
+        )
+        function = add_option(function)
+    return function
 
 
 @click.command(
@@ -26,39 +43,18 @@ __all__: list[str] = []
         ("run a module, and accept fitted models as results", "swarm python --trust-results -m lab.train"),
     ],
 )
-@click.option("--local", is_flag=True, help="Use only this machine, even if you are logged in.")
-@click.option("--read", multiple=True, metavar="PATH", help="Let calls only read this directory or file. Repeatable.")
-@click.option(
-    "--files", multiple=True, metavar="PATH", help="Let calls read and write this directory or file. Repeatable."
-)
-@click.option("--resume", is_flag=True, help="Reuse the previous run's results, where code and data are unchanged.")
-@click.option("--dry-run", is_flag=True, help="List the code and files that would be sent. The program does not run.")
-@click.option("--env", multiple=True, metavar="NAME", help="Send this environment variable, even a secret. Repeatable.")
-@click.option(
-    "--trust-results", is_flag=True, help="Unpickle any result, and use only workers that the operator trusts."
-)
-@click.option("--name", help="The name of the jobs. The default is the program's.")
-@click.option("--label", "labels", multiple=True, help="Use only workers that have this label. Repeatable.")
-@click.option("--trusted-only", is_flag=True, help="Use only workers that the operator trusts.")
-@click.option(
-    "--acceptance",
-    type=click.Choice(["trust", "spot-check"]),
-    help="With spot-check, repeat a sample of the tasks on other workers. The calls must be deterministic.",
-)
-@click.option("--reward", metavar="AMOUNT", help="The reward per task, such as 20gwei. A chunk of calls is one task.")
-@click.option("--budget", metavar="AMOUNT", help="The maximum total of the rewards, over all of the program's pools.")
-@click.option("--settle", type=click.Choice(["task", "channel"]), help="Pay for each task on chain, or with vouchers.")
+@_add_options
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="(SCRIPT | -m MODULE) [ARGS]...")
-def python(arguments: tuple[str, ...], local: bool, dry_run: bool, **options: Any) -> None:
+def python(arguments: tuple[str, ...], **options: Any) -> None:
     """Run an unchanged Python program, with its pools on the swarm.
 
     This replaces multiprocessing.Pool, ProcessPoolExecutor and joblib's processes, also inside libraries. It uses the
     python on PATH, whose environment need not have this project. Put these options before the script.
     """
-    from swarm.dropin.launcher.launch import launch_program
-
     if not arguments:
         raise click.UsageError("name a script, or a module with -m")
+    if sum(options[name] for name in PLACES) > 1:
+        raise click.UsageError("use only one of --local, --with-local and --no-local")
     shares_files = options["files"] or options["read"]
     if shares_files and os.path.exists(arguments[0]) and any(word.endswith(".py") for word in arguments[1:]):
         _check_script(arguments[0])
@@ -68,7 +64,7 @@ def python(arguments: tuple[str, ...], local: bool, dry_run: bool, **options: An
             raise click.NoSuchOption(flag, possibilities=difflib.get_close_matches(flag, known))
         if re.match(r"-[^WX]*[EIS]", flag):
             raise ConfigurationError(f"Python's option {flag} would keep the pools from being replaced")
-    launch_program(arguments, options, is_local=local, is_dry_run=dry_run)
+    start_program(arguments, options)
 
 
 def _check_script(path: str) -> None:

@@ -9,7 +9,8 @@ from pathlib import Path
 import click
 
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
-from swarm.api.profile import KEY_VARIABLE, URL_VARIABLE, Profile, is_plain, profile_path, roots_path, write_profile
+from swarm.api.login import KEY_VARIABLE, URL_VARIABLE
+from swarm.api.profile import Profile, is_plain, profile_path, roots_path, write_profile
 from swarm.cli.base import Command, print_warning
 from swarm.errors import ConfigurationError
 

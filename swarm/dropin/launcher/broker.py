@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import itertools
 import pickle
+import select
 import socket
 import threading
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import psutil
@@ -57,13 +57,14 @@ class Broker:
     def finish(self, work: Mapping[JobId, Work], elapsed_s: float, *, has_failed: bool, is_resumed: bool) -> None:
         self._progress.summarize(work, elapsed_s, has_failed=has_failed, is_resumed=is_resumed)
 
-    def run(self, listener: socket.socket, program: psutil.Process) -> None:
-        """Serve requests until the program has ended."""
+    def run(self, listener: socket.socket, pid: int, endings: Sequence[int]) -> None:
+        """Serve requests until the program has ended. ``endings`` are descriptors that then become readable."""
         threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
         with contextlib.suppress(psutil.NoSuchProcess):
+            program = psutil.Process(pid)
             while program.is_running() and (status := program.status()) != psutil.STATUS_ZOMBIE:
                 self._progress.draw(is_visible=status != psutil.STATUS_STOPPED)
-                time.sleep(_CHECK_INTERVAL_S)
+                select.select(endings, [], [], _CHECK_INTERVAL_S)
         self._progress.draw(is_visible=False)
         for job, client in list(self._open_jobs.items()):
             cancel_job(client, job)

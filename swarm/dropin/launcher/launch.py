@@ -1,27 +1,27 @@
-"""The start of the broker and the program. The program takes over this process, and so its signals and exit code."""
+"""The start of the broker and the program. The program takes over this process, and so its signals and exit code.
+
+Every program waits for this module, so it imports the slow ones only for the options that need them.
+"""
 
 from __future__ import annotations
 
+import _socket  # importing socket takes a fifth of the command's time
+import contextlib
 import json
 import os
-import secrets
-import shutil
-import socket
-import tempfile
+import sys
 import time
-import traceback
-from collections.abc import Mapping, Sequence
-from pathlib import Path
-from typing import Any, NoReturn
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NoReturn
 
-import psutil
-
-from swarm.api.profile import has_login, uses_saved_login
-from swarm.dropin.launcher.runtime import find_python, prepare_runtime
-from swarm.dropin.options import parse_options
-from swarm.dropin.resuming.journal import read_hash_seed
+from swarm.api.login import has_login, uses_saved_login
+from swarm.dropin.launcher.interpreters import find_python, find_runtime
+from swarm.dropin.with_local import WITH_LOCAL_VARIABLE, resolve_with_local
 
 __all__: list[str] = []
+
+_STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
+_BACKLOG: Final = 128
 
 
 def launch_program(
@@ -29,46 +29,134 @@ def launch_program(
 ) -> NoReturn:
     """Run ``python`` with some arguments. ``options`` are keyword arguments for all of its pools."""
     started_at = time.monotonic()
-    parsed = parse_options(**options)
-    options = {**options, "files": parsed.files, "read": parsed.read}  # the program may change its directory
+    if is_local:
+        os.environ.pop(WITH_LOCAL_VARIABLE, None)
+    budget_wei = _check_values(options)
+    options = {**options, **_check_paths(options), "with_local": resolve_with_local(options["with_local"])}
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
-    launch: dict[str, Any] = {"runtime": str(prepare_runtime(python)), "python_path": python_path, "options": options}
+    launch: dict[str, Any] = {"runtime": find_runtime(python), "python_path": python_path, "options": options}
     launch["started_at"] = started_at
-    launch["login"] = {
-        "is_local": is_local or not has_login(os.environ),
-        "has_saved_login": uses_saved_login(os.environ),
-    }
-    if not is_dry_run:
-        launch["address"] = _start_broker(is_local=is_local, budget_wei=parsed.job.budget_wei)
-    variables = dict(os.environ, SWARM_LAUNCH=json.dumps(launch))
-    variables["PYTHONPATH"] = os.pathsep.join(filter(None, (str(Path(__file__).with_name("startup")), python_path)))
+    has_root = not is_local and has_login(os.environ)
+    launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}
+    variables = dict(os.environ, PYTHONPATH=os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path))))
     if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
-        seed = read_hash_seed(os.getcwd(), arguments) if parsed.resumes else None
-        variables["PYTHONHASHSEED"] = str(secrets.randbelow(2**32 - 1) + 1 if seed is None else seed)
+        variables["PYTHONHASHSEED"] = str(_choose_hash_seed(arguments, is_resumed=options["resume"]))
+    if not is_dry_run:
+        is_dormant = not has_root or bool(options["with_local"])
+        launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
+    variables["SWARM_LAUNCH"] = json.dumps(launch)
     os.execve(python, [python, *arguments], variables)  # noqa: S606 -- the user's own command
 
 
-def _start_broker(*, is_local: bool, budget_wei: int | None) -> str:
-    """Start the broker, and return its address. It is a grandchild, because the program may wait for its children."""
-    program = psutil.Process()
-    directory = tempfile.mkdtemp(prefix="swarm-python-", dir="/tmp")  # TMPDIR may be too long for a socket
-    address = os.path.join(directory, "broker")
-    with socket.create_server(address, family=socket.AF_UNIX) as listener:
-        if child := os.fork():
-            os.waitpid(child, 0)
-            return address
-        os.setsid()
-        if os.fork():
-            os._exit(0)
-        try:
-            for descriptor in (0, 1):
-                os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
-            from swarm.dropin.launcher.broker import Broker  # the program starts meanwhile
+def _check_values(options: Mapping[str, Any]) -> int | None:
+    """Check the options that have values other than paths, and return the budget."""
+    if all(value in (None, True, False, ()) for name, value in options.items() if name not in ("files", "read")):
+        return None
 
-            Broker(is_local=is_local, budget_wei=budget_wei).run(listener, program)
-        except Exception:  # noqa: BLE001 -- this process must not return to the command
-            traceback.print_exc()
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
-            os._exit(0)
+    from swarm.dropin.options import parse_options
+
+    return parse_options(**options).job.budget_wei
+
+
+def _check_paths(options: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:
+    """Return the absolute forms of the shared paths, because the program may change its directory."""
+    if not options["files"] and not options["read"]:
+        return {}
+
+    from swarm.dropin.files.rules import check_overlap, check_paths
+
+    paths = {"files": check_paths(options["files"]), "read": check_paths(options["read"], "--read")}
+    check_overlap(**paths)
+    return paths
+
+
+def _choose_hash_seed(arguments: Sequence[str], *, is_resumed: bool) -> int:
+    if is_resumed:
+        from swarm.dropin.resuming.journal import read_hash_seed
+
+        if (seed := read_hash_seed(os.getcwd(), arguments)) is not None:
+            return seed
+    return int.from_bytes(os.urandom(4)) or 1
+
+
+def _start_broker(*, is_local: bool, budget_wei: int | None, is_dormant: bool) -> str:
+    """Start the broker, and return its address. It is a grandchild, because the program may wait for its children.
+
+    A dormant broker loads nothing until the first request.
+    """
+    pid = os.getpid()
+    endings = _watch_process(pid)
+    address = f"/tmp/swarm-python-{os.urandom(8).hex()}/broker"  # noqa: S108 -- TMPDIR may be too long for a socket
+    os.mkdir(os.path.dirname(address), 0o700)
+    listener = _socket.socket(_socket.AF_UNIX)
+    listener.bind(address)
+    listener.listen(_BACKLOG)
+    if child := os.fork():
+        listener.close()
+        os.waitpid(child, 0)
+        return address
+    os.setsid()
+    if os.fork():
+        os._exit(0)
+    try:
+        for descriptor in {0, 1} - {*endings, listener.fileno()}:
+            os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
+        if is_dormant and endings and _wait_for_any([*endings, listener.fileno()]) != [listener.fileno()]:
+            _exit_broker(address)
+        with _exiting_with_program(endings, address):
+            import socket
+
+            from swarm.process.fast_import import configure_process, import_lean
+
+            configure_process()
+            import_lean("swarm.dropin.launcher.broker")
+            from swarm.dropin.launcher.broker import Broker
+
+        Broker(is_local=is_local, budget_wei=budget_wei).run(socket.socket(fileno=listener.detach()), pid, endings)
+    except Exception:  # noqa: BLE001 -- this process must not return to the command
+        sys.excepthook(*sys.exc_info())
+    finally:
+        _exit_broker(address)
+
+
+def _watch_process(pid: int) -> list[int]:
+    """Return a descriptor that becomes readable when a process ends, unless the system has no such descriptors."""
+    try:
+        return [os.pidfd_open(pid)]
+    except (AttributeError, OSError):
+        return []
+
+
+def _wait_for_any(descriptors: Sequence[int]) -> list[int]:
+    import select
+
+    return select.select(descriptors, [], [])[0]
+
+
+@contextlib.contextmanager
+def _exiting_with_program(endings: Sequence[int], address: str) -> Iterator[None]:
+    """Exit as soon as the program does, because a reader of its stderr also waits for the broker."""
+    import threading
+
+    done, finish = os.pipe()
+
+    def watch() -> None:
+        if done not in _wait_for_any([*endings, done]):
+            _exit_broker(address)
+
+    thread = threading.Thread(target=watch)
+    thread.start()
+    try:
+        yield
+    finally:
+        os.close(finish)
+        thread.join()
+        os.close(done)
+
+
+def _exit_broker(address: str) -> NoReturn:
+    with contextlib.suppress(OSError):
+        os.unlink(address)
+        os.rmdir(os.path.dirname(address))
+    os._exit(0)

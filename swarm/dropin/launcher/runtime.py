@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import compileall
 import contextlib
-import shutil
 import subprocess
 import sysconfig
 import tempfile
@@ -24,13 +24,6 @@ _POOL_MODULES: Final = ("cachetools", "packaging", "pathspec")
 _DESCRIBE: Final = (
     "import sys, sysconfig; print('%d.%d %s' % (sys.version_info[:2] + (sysconfig.get_config_var('SOABI'),)))"
 )
-
-
-def find_python() -> str:
-    python = shutil.which("python") or shutil.which("python3")
-    if python is None:
-        raise ConfigurationError("there is no python on PATH", hint="activate your program's environment")
-    return python
 
 
 def prepare_runtime(python: str) -> Path:
@@ -64,6 +57,7 @@ def prepare_runtime(python: str) -> Path:
             (new / source.name).symlink_to(source)
         # The real module would look for the program in the other environment.
         (new / "uv.py").write_text(f"def find_uv_bin():\n    return {uv.find_uv_bin()!a}\n")
+        compileall.compile_dir(new, maxlevels=0, quiet=2)  # the program may run with PYTHONDONTWRITEBYTECODE
         with contextlib.suppress(OSError):  # another command has been faster
             new.rename(directory)
     return directory

@@ -11,7 +11,7 @@ import pytest_asyncio
 
 from rendezvous.ledger.crawler.field_stats import KeepFields, StoredWarning
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.wire import FieldWarning, encode
 from tests.command import CommandResult
 from tests.patience import TEST_TIMEOUT_S

@@ -18,9 +18,9 @@ from pathlib import Path
 import pytest
 
 from swarm.api.profile import Profile, write_profile
+from swarm.cli.commands import COMMANDS
 from swarm.cli.options.quoting import check_quotes
 from swarm.cli.progress import progress_shown
-from swarm.cli.swarm import COMMANDS
 from swarm.client import Client
 from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.options import options_of
@@ -57,7 +57,7 @@ def test_command_help_has_example(swarm: Swarm, command: str) -> None:
 
 def test_help_imports_nothing_slow() -> None:
     program = (
-        "import sys; from swarm.cli.base import run; from swarm.cli.swarm import cli, COMMANDS\n"
+        "import sys; from swarm.cli.base import run; from swarm.cli.commands import cli, COMMANDS\n"
         "for command in COMMANDS: run(cli, [command, '--help'], program='swarm')\n"
         "sys.exit(str({'httpx', 'rich', 'libp2p', 'trio', 'eth_account', 'parsel'} & set(sys.modules)))"
     )

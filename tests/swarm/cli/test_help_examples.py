@@ -6,7 +6,7 @@ import click
 import pytest
 
 from rendezvous.cli import cli as root
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.cli.worker.program import worker
 
 

@@ -19,7 +19,7 @@ import pytest
 
 from swarm import __version__
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import sign_settings
 from swarm.wire import EthereumSettings, PeerSettings, Settings, SwarmSettings, encode

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.errors import MalformedInput
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 
 URL = "http://127.0.0.1/"
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.crawler.extract.hints import MAX_CANDIDATES, near_selectors, needs_javascript
 from tests.sites import Site, open_site, reply
 

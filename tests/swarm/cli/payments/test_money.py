@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.eth.gas import path_a_gas
 from tests.fake_api import KEY, FakeApi
 

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.protocol.receipts import accept_by_swarm_key, read_receipt
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import encode

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from swarm.cli.base import run
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.crawler.by_example.job import learn_selectors
 from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.definition import JobDefinition

@@ -4,7 +4,7 @@ import ast
 
 import pytest
 
-from swarm.cli.swarm import cli
+from swarm.cli.commands import cli
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, Part
 from swarm.crawler.links.skips import Skip, explain_with_markup

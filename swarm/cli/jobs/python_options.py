@@ -1,0 +1,108 @@
+"""The options of ``swarm python``, and a parser of its ordinary command lines.
+
+The command's own time is added to every program's, and importing click takes longer than many programs do. click
+therefore gets only what this parser declines, such as help and mistakes. Keep this module's imports fast.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple, NoReturn
+
+from swarm.dropin.launcher.launch import launch_program
+from swarm.errors import SwarmError
+
+__all__: list[str] = []
+
+
+class Option(NamedTuple):
+    """An option. Without a metavar or choices, it is a flag."""
+
+    name: str
+    help: str
+    metavar: str | None = None
+    is_repeatable: bool = False
+    choices: tuple[str, ...] = ()
+
+    @property
+    def is_flag(self) -> bool:
+        return self.metavar is None and not self.choices
+
+
+OPTIONS: Final = {
+    "--local": Option("local", "Use only this machine, even if you are logged in."),
+    "--with-local": Option(
+        "with_local", "Run calls on this machine too, starting at once. Workers help when that saves time."
+    ),
+    "--no-local": Option("no_local", "Run no call on this machine, even if workers cannot serve it."),
+    "--read": Option("read", "Let calls only read this directory or file. Repeatable.", "PATH", is_repeatable=True),
+    "--files": Option(
+        "files", "Let calls read and write this directory or file. Repeatable.", "PATH", is_repeatable=True
+    ),
+    "--resume": Option("resume", "Reuse the previous run's results, where code and data are unchanged."),
+    "--dry-run": Option("dry_run", "List the code and files that would be sent. The program does not run."),
+    "--env": Option("env", "Send this environment variable, even a secret. Repeatable.", "NAME", is_repeatable=True),
+    "--trust-results": Option("trust_results", "Unpickle any result, and use only workers that the operator trusts."),
+    "--name": Option("name", "The name of the jobs. The default is the program's.", "TEXT"),
+    "--label": Option("labels", "Use only workers that have this label. Repeatable.", "TEXT", is_repeatable=True),
+    "--trusted-only": Option("trusted_only", "Use only workers that the operator trusts."),
+    "--acceptance": Option(
+        "acceptance",
+        "With spot-check, repeat a sample of the tasks on other workers. The calls must be deterministic.",
+        choices=("trust", "spot-check"),
+    ),
+    "--reward": Option("reward", "The reward per task, such as 20gwei. A chunk of calls is one task.", "AMOUNT"),
+    "--budget": Option("budget", "The maximum total of the rewards, over all of the program's pools.", "AMOUNT"),
+    "--settle": Option("settle", "Pay for each task on chain, or with vouchers.", choices=("task", "channel")),
+}
+#: The flags that say where calls run. They exclude each other.
+PLACES: Final = ("local", "with_local", "no_local")
+
+
+def start_program(arguments: Sequence[str], values: Mapping[str, Any]) -> NoReturn:
+    """Replace this process with the program, given the value of each option."""
+    options = dict(values)
+    is_local = options.pop("local")
+    is_dry_run = options.pop("dry_run")
+    options["with_local"] = options["with_local"] or None
+    if options.pop("no_local"):
+        options["with_local"] = False
+    launch_program(arguments, options, is_local=is_local, is_dry_run=is_dry_run)
+
+
+def start_without_click(words: Sequence[str]) -> None:
+    """Start the program of an ordinary command line. Return if click must parse it, or report its error."""
+    if parsed := parse_ordinary(words):
+        with contextlib.suppress(SwarmError, OSError):
+            start_program(*parsed)
+
+
+def parse_ordinary(words: Sequence[str]) -> tuple[list[str], dict[str, Any]] | None:
+    """Return Python's arguments and the value of each option, or None if the command line needs more checks."""
+    values: dict[str, Any] = {option.name: _get_default(option) for option in OPTIONS.values()}
+    arguments = list(words)
+    while arguments and (option := OPTIONS.get(arguments[0])):
+        del arguments[0]
+        if option.is_flag:
+            values[option.name] = True
+        elif option.is_repeatable and arguments:
+            values[option.name] += (arguments.pop(0),)
+        else:
+            return None
+    if not arguments or sum(values[name] for name in PLACES) > 1:
+        return None
+    shares_files = bool(values["files"] or values["read"])
+    return (arguments, values) if _starts_program(arguments[0], shares_files=shares_files) else None
+
+
+def _starts_program(word: str, *, shares_files: bool) -> bool:
+    if word.startswith("-"):
+        return word in ("-c", "-m")
+    return word.endswith(".py") or not shares_files  # in --read a b, the second path is not a script
+
+
+def _get_default(option: Option) -> object:
+    if option.is_repeatable:
+        return ()
+    return False if option.is_flag else None
