@@ -8,7 +8,7 @@ import click
 
 from swarm.cli.base import LazyGroup
 
-__all__ = ["COMMANDS", "cli"]
+__all__: list[str] = []
 
 #: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {

@@ -15,9 +15,8 @@ from packaging.requirements import Requirement
 
 from swarm.code.indexes import Indexes, read_toml
 from swarm.code.releases import LINUX, Release, Wheel
-from swarm.code.usage import OWN_DISTRIBUTION
 from swarm.errors import ConfigurationError
-from swarm.functions.distributions import normalize_name
+from swarm.functions.distributions import OWN_DISTRIBUTION, normalize_name
 
 __all__: list[str] = []
 

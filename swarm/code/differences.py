@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.code.packing import Project
-from swarm.code.usage import OWN_DISTRIBUTION, find_distribution
+from swarm.code.usage import find_distribution
 from swarm.content.environment import (
     HOME,
     MACHINE_VARIABLES,
@@ -28,7 +28,7 @@ from swarm.content.environment import (
 )
 from swarm.content.layout import find_root
 from swarm.formatting.paths import show_path
-from swarm.functions.distributions import Distribution, list_installed, normalize_name
+from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
 
 __all__: list[str] = []

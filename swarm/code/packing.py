@@ -17,21 +17,25 @@ from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES
 from swarm.code.dependencies import Dependencies, collect_dependencies
 from swarm.code.ignores import Ignores
 from swarm.code.selection import Selection
-from swarm.code.usage import OWN_DISTRIBUTION, list_referenced, list_required
-from swarm.content.calls import Location
+from swarm.code.usage import list_referenced, list_required
 from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
+from swarm.content.locations import Location
 from swarm.content.trees import measure_member
 from swarm.formatting.secrets import remove_url_credentials
-from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, find_provider, list_installed
+from swarm.functions.distributions import (
+    OWN_DISTRIBUTION,
+    SITE_DIRECTORIES,
+    Distribution,
+    find_provider,
+    list_installed,
+)
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.imports import Module, list_modules, resolve_import
-from swarm.functions.source import iter_running_nodes
+from swarm.functions.source import ARGUMENT_READERS, iter_running_nodes
 from swarm.privacy.variables import list_words
 
 __all__: list[str] = []
 
-#: The names through which Python, argparse and optparse read the command line.
-ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 #: A package that was installed from source is sent with its data files if it is no larger than this.
 _MAX_WHOLE_BYTES: Final = MAX_BUNDLE_BYTES // 5
 

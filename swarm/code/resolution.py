@@ -14,9 +14,8 @@ from typing import Final
 from swarm.code.declarations import parse_releases
 from swarm.code.indexes import Indexes, NoSolution, read_toml
 from swarm.code.releases import Release
-from swarm.code.usage import OWN_DISTRIBUTION
 from swarm.content.environment import OWN_PYTHON, PYTHONS
-from swarm.functions.distributions import list_installed
+from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
 __all__: list[str] = []
 

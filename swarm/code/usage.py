@@ -7,17 +7,14 @@ import importlib.metadata
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Final
 
 from packaging.requirements import InvalidRequirement, Requirement
 
 from swarm.code.releases import LINUX
-from swarm.functions.distributions import Distribution, find_provider, list_installed, normalize_name
+from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, find_provider, list_installed, normalize_name
 from swarm.functions.imports import resolve_import
 
 __all__: list[str] = []
-
-OWN_DISTRIBUTION: Final = "task-swarm"
 
 
 def list_required(distributions: Iterable[Distribution]) -> dict[str, Distribution]:

@@ -12,9 +12,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import orjson
 
-from swarm.content.call_values import SCALAR_TYPES, from_json
+from swarm.content.call_values import from_json
 from swarm.content.calls import MAX_INLINE_BYTES, Call
 from swarm.content.manifest import ContentRef
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization.layout import ARGUMENTS_TAG, read_record, split_pairs
 from swarm.errors import MalformedInput
 from swarm.formatting.sizes import format_bytes

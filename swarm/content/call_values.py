@@ -27,6 +27,7 @@ import msgspec
 import orjson
 from msgspec import Meta
 
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import MalformedInput, UnsupportedValue
 from swarm.formatting.sizes import format_bytes
 from swarm.wire import CidText, Count
@@ -42,8 +43,6 @@ MAX_VALUE_BYTES: Final = 100_000_000
 MAX_DEPTH: Final = 100
 #: Python may refuse to convert an integer of more than 640 decimal digits.
 _MAX_DECIMAL_BITS: Final = 2_000
-#: The types that both JSON and MessagePack have.
-SCALAR_TYPES: Final = frozenset({type(None), bool, int, float, str})
 #: A shorter container is converted faster one item at a time.
 _MIN_BULK_ITEMS: Final = 8
 _SIZE_HINT: Final = "split the work into smaller calls, pass an input with pool.put(path), or return swarm.File(path)"

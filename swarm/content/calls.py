@@ -19,6 +19,7 @@ import msgspec
 from swarm.content.call_values import InputFile
 from swarm.content.cid import Link, is_raw, link_leaves
 from swarm.content.environment import PythonVersion
+from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.model import Cid
 from swarm.wire import Count
@@ -50,18 +51,6 @@ MAX_INLINE_BYTES: Final = 16 * 1024
 MAX_INLINE_STAMPS_BYTES: Final = 512
 
 _PLAIN_NAME: Final = re.compile(r"[a-z0-9_.]{1,37}")
-
-
-class Location(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where a child process finds a function."""
-
-    module: str
-    #: The function's qualified name in the module.
-    name: str
-    #: The module's file, if the program runs it as ``__main__``: a URL, or a file name in a bundle.
-    main_file: str | None = None
-    #: That file was run by its path, so it may have no name under which it can be imported.
-    is_script: bool = False
 
 
 class LocalCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

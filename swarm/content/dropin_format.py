@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []

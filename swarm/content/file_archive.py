@@ -21,6 +21,8 @@ from swarm.errors import MalformedInput
 
 __all__: list[str] = []
 
+#: It bounds the memory for packing, and the inodes that a worker uses.
+MAX_MEMBERS: Final = 500_000
 #: The limit on the files and directories that one task changes.
 MAX_CHANGES: Final = 100_000
 PIECE_BYTES: Final = 1024 * 1024

@@ -18,13 +18,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from swarm.content.file_archive import MAX_DEPTH, MAX_PATH_BYTES, is_valid_path
+from swarm.content.file_archive import MAX_DEPTH, MAX_MEMBERS, MAX_PATH_BYTES, is_valid_path
 from swarm.errors import MalformedInput, UnsupportedValue
 
 __all__: list[str] = []
 
-#: It bounds the memory for packing, and the inodes that a worker uses.
-MAX_MEMBERS: Final = 500_000
 #: It fits in a worker's default ``--max-disk``.
 MAX_INPUT_BYTES: Final = 8 * 1000**3
 _BLOCK_BYTES: Final = tarfile.BLOCKSIZE

@@ -17,7 +17,6 @@ from typing import Any, Final
 import attrs
 from cachetools import LRUCache
 
-from swarm.code.packing import ARGUMENT_READERS
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.dropin.files.tracking import LOCK, Tracker
@@ -39,6 +38,7 @@ from swarm.dropin.replay import Replay
 from swarm.dropin.scheduler import Scheduler
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain, name_module
+from swarm.functions.source import ARGUMENT_READERS
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.executor import close_in_process
 from swarm.pool.swarms import Processes, Session, get_connections, open_session

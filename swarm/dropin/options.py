@@ -12,11 +12,11 @@ from swarm.dropin.files.rules import check_overlap, check_paths
 from swarm.dropin.with_local import resolve_with_local
 from swarm.errors import ConfigurationError
 from swarm.jobs.job_options import JobOptions
-from swarm.model import Settle
-from swarm.wire import AcceptedBy
 
 if TYPE_CHECKING:
     from swarm.client import Client
+    from swarm.model import Settle
+    from swarm.wire import AcceptedBy
 
 __all__: list[str] = []
 

@@ -6,6 +6,8 @@ import os
 import re
 from typing import Final
 
+from swarm.formatting.patterns import compile_lazily
+
 __all__: list[str] = []
 
 _SENSITIVE_NAME: Final = (
@@ -14,9 +16,9 @@ _SENSITIVE_NAME: Final = (
 )
 #: Secrets within other text: a URL's credentials, a query or form parameter, and a JSON string.
 EMBEDDED_SECRETS: Final = (
-    re.compile(r"(?:postgres(?:ql)?://[^/:@\s]*:|(?<!postgres)(?<!postgresql)://)(?P<value>[^/\s]+)@"),
-    re.compile(rf"(?:^|[?&\s]){_SENSITIVE_NAME}=(?P<value>[^&#]+)", re.IGNORECASE),
-    re.compile(rf'"{_SENSITIVE_NAME}"\s*:\s*"(?P<value>(?:[^"\\]|\\.)+)"', re.IGNORECASE),
+    compile_lazily(r"(?:postgres(?:ql)?://[^/:@\s]*:|(?<!postgres)(?<!postgresql)://)(?P<value>[^/\s]+)@"),
+    compile_lazily(rf"(?:^|[?&\s]){_SENSITIVE_NAME}=(?P<value>[^&#]+)", re.IGNORECASE),
+    compile_lazily(rf'"{_SENSITIVE_NAME}"\s*:\s*"(?P<value>(?:[^"\\]|\\.)+)"', re.IGNORECASE),
 )
 #: JSON web tokens, HTTP credentials, private keys, and the keys of AWS, GitHub, Google, Slack and Stripe.
 TOKEN_FORMATS: Final = (
@@ -33,11 +35,11 @@ TOKEN_FORMATS: Final = (
     r"A(?i:uthorization: ?basic) \S{8}",  # if all begin with a literal, the search is several times faster
     r"a(?i:uthorization: ?basic) \S{8}",
 )
-ACCESS_TOKEN: Final = re.compile(rf"\b(?:{'|'.join(TOKEN_FORMATS)})")
+ACCESS_TOKEN: Final = compile_lazily(rf"\b(?:{'|'.join(TOKEN_FORMATS)})")
 #: Secrets in error messages: a token with the rest of its line, and a value in a ``repr`` or a header.
 _IN_MESSAGE: Final = (
-    re.compile(rf"(?P<value>{ACCESS_TOKEN.pattern}.*)"),
-    re.compile(
+    compile_lazily(rf"(?P<value>{ACCESS_TOKEN.pattern}.*)"),
+    compile_lazily(
         rf"""{_SENSITIVE_NAME}(?:['"]: ?|=|: (?=\S{{12}}))(?P<value>b?'[^']*'?|b?"[^"]*"?|[^\s,)}}&]+)""", re.IGNORECASE
     ),
 )
@@ -45,12 +47,12 @@ MASK: Final = "***"
 
 #: Each begins with a literal, which makes the search fast. Code that only mentions a PEM header does not match.
 _PRIVATE_KEYS: Final = (
-    re.compile(rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"),
-    re.compile(rb"Private-Lines: \d"),  # PuTTY
-    re.compile(rb"AGE-SECRET-KEY-1[A-Z0-9]{58}"),
+    compile_lazily(rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"),
+    compile_lazily(rb"Private-Lines: \d"),  # PuTTY
+    compile_lazily(rb"AGE-SECRET-KEY-1[A-Z0-9]{58}"),
 )
-_KEY_NAME: Final = re.compile(r"(?i).+\.(env|jks|kdbx|key|p12|pem|pfx|ppk)|id_(dsa|ecdsa|ed25519|rsa)")
-_CREDENTIAL_NAME: Final = re.compile(
+_KEY_NAME: Final = compile_lazily(r"(?i).+\.(env|jks|kdbx|key|p12|pem|pfx|ppk)|id_(dsa|ecdsa|ed25519|rsa)")
+_CREDENTIAL_NAME: Final = compile_lazily(
     r"(?i)\.env(rc|[._-](?!dist|example|sample|template).+)?|[._]netrc|\.(git-credentials|htpasswd|my\.cnf|npmrc"
     r"|pgpass|pypirc|s3cfg)|\.(aws|azure|docker|git|gnupg|kube|ssh)|\.?(credentials|secrets?)(\.(ini|json|toml|ya?ml))?"
     r"|secrets\.py|(client_secret.*|kaggle|token)\.json"

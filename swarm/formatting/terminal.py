@@ -16,18 +16,20 @@ import textwrap
 from collections.abc import Iterable
 from typing import Any, Final, TextIO, cast
 
+from swarm.formatting.patterns import compile_lazily
+
 __all__: list[str] = []
 
 #: C0 and C1 controls other than tab, CR and LF; bidirectional controls; Unicode's line separators; and surrogates,
 #: which stand for undecoded bytes.
 _CONTROLS: Final = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
-_IN_LINE: Final = re.compile(rf"[\t\r\n{_CONTROLS}]")
-_IN_TEXT: Final = re.compile(rf"[{_CONTROLS}]|\r(?!\n)")
+_IN_LINE: Final = compile_lazily(rf"[\t\r\n{_CONTROLS}]")
+_IN_TEXT: Final = compile_lazily(rf"[{_CONTROLS}]|\r(?!\n)")
 #: Colours, and erasing within the current line, are harmless.
-_IN_OUTPUT: Final = re.compile(rf"(?!\x1b\[[0-9;]{{0,64}}[mK])[{_CONTROLS}]")
+_IN_OUTPUT: Final = compile_lazily(rf"(?!\x1b\[[0-9;]{{0,64}}[mK])[{_CONTROLS}]")
 _DEFAULT_COLUMNS: Final = 80
 #: The start of a suggested command or its options, as in ``run: swarm ls``.
-_COMMAND: Final = re.compile(r"(?:^[ →]*|: |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)")
+_COMMAND: Final = compile_lazily(r"(?:^[ →]*|: |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)")
 
 
 def escape_text(text: str) -> str:

@@ -13,7 +13,8 @@ from typing import Any, Final, TypeVar, overload
 
 import attrs
 
-from swarm.content.calls import MAIN_NAMES, Location
+from swarm.content.calls import MAIN_NAMES
+from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
 from swarm.functions.source import read_version
 from swarm.wire import MAX_CALL_RUN_S, MAX_INT, MAX_SLOTS

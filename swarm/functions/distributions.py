@@ -7,6 +7,7 @@ import csv
 import functools
 import hashlib
 import json
+import os
 import re
 import sys
 from collections.abc import Collection, Mapping
@@ -18,6 +19,7 @@ import attrs
 
 __all__: list[str] = []
 
+OWN_DISTRIBUTION: Final = "task-swarm"
 SITE_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages"})
 _COMPILED: Final = re.compile(r"\.(dll|dylib|pyd|so(\.\d+)*)$")
 #: Installed files that are not part of a package: scripts, bytecode and metadata.
@@ -105,15 +107,21 @@ def find_provider(root: Path, file: Path) -> Distribution | None:
     return min(candidates, key=lambda candidate: count_overwritten(candidate, shared))
 
 
+@functools.cache
 def _may_provide(distribution: Distribution, top: str) -> bool:
     """Rule out most distributions without parsing their lists of files."""
     record = _read_record(distribution)
-    return not record or record.startswith(top) or f"\n{top}" in record
+    name = os.fsencode(top)
+    return not record or record.startswith(name) or b"\n" + name in record
 
 
 @functools.cache
-def _read_record(distribution: Distribution) -> str:
-    return distribution.read("RECORD")
+def _read_record(distribution: Distribution) -> bytes:
+    try:
+        with open(f"{distribution.directory}/RECORD", "rb", buffering=0) as file:
+            return file.read()
+    except OSError:
+        return b""
 
 
 def count_overwritten(distribution: Distribution, paths: Collection[str]) -> int:

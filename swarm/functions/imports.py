@@ -18,7 +18,7 @@ from urllib.parse import unquote_to_bytes, urlsplit
 
 import attrs
 
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, find_provider
 from swarm.functions.source import iter_imported_nodes
 

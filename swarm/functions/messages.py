@@ -11,8 +11,8 @@ import msgspec
 
 from swarm.content.call_reports import Raised, Undone
 from swarm.content.call_values import InputFile
-from swarm.content.calls import Location
 from swarm.content.environment import EnvironmentReport
+from swarm.content.locations import Location
 from swarm.content.serialization.codec import Encoding
 
 __all__: list[str] = []

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import Definition, list_definitions
 from swarm.functions.imports import read_main_file

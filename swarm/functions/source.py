@@ -16,6 +16,8 @@ from typing import Any, Final, TypeGuard
 
 __all__: list[str] = []
 
+#: The names through which Python, argparse and optparse read the command line.
+ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 #: The version of a function whose source is not available.
 UNKNOWN_VERSION: Final = "1"
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef, ast.Lambda, ast.comprehension)

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from importlib.machinery import ModuleSpec
 from typing import Final
 
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from swarm.functions.imports import Module, find_spec, identify, list_modules
 from swarm.functions.source import digest_file
 from swarm.functions.state import SEPARATOR

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import msgspec
@@ -11,8 +11,10 @@ import msgspec
 from swarm.jobs.common_options import ACCEPTANCE, BUDGET, LABEL, NAME, REWARD, SETTLE, TRUSTED_ONLY
 from swarm.jobs.option_types import Option
 from swarm.jobs.validation import Interface, InvalidOption, is_set, parse_option, spell_option
-from swarm.model import Settle
-from swarm.wire import AcceptedBy, Submission
+
+if TYPE_CHECKING:
+    from swarm.model import Settle
+    from swarm.wire import AcceptedBy, Submission
 
 __all__: list[str] = []
 

@@ -11,7 +11,6 @@ from typing import Any, Literal
 
 import orjson
 
-from swarm import wire
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
 from swarm.formatting import shell
 from swarm.jobs.limits import check_limit
@@ -128,6 +127,8 @@ def _check_range(option: Option, value: Any, label: str) -> None:
         if value < low or (high is not None and value > high):
             raise ConfigurationError(f"{label} must be " + (f"from {low} to {high}" if high else f"at least {low}"))
     if option.limit:
+        from swarm import wire  # most programs of swarm python start without it
+
         request_type, field = option.limit.split(".")
         check_limit(label, value, getattr(wire, request_type), field)
 

@@ -9,9 +9,10 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError, Future, InvalidStateError
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from swarm.model import TaskId
+if TYPE_CHECKING:
+    from swarm.model import TaskId
 
 __all__: list[str] = []
 

@@ -13,8 +13,9 @@ import attrs
 import msgspec
 
 from swarm.api.results import Result
-from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, Location, SentCode, name_kind
+from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, SentCode, name_kind
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
+from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.formatting import shell

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import codecs
 import os
-import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
+from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_name
 from swarm.privacy import names, search
 from swarm.privacy.known import list_secrets, read_text
@@ -18,7 +18,7 @@ from swarm.privacy.known import list_secrets, read_text
 __all__: list[str] = []
 
 #: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so they only get a warning.
-_LOGIN_NAME: Final = re.compile(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
+_LOGIN_NAME: Final = compile_lazily(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
 _MAX_LISTED: Final = 50
 _READ_BYTES: Final = 1024 * 1024
 #: More than a key needs to be recognised.

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import is_credential_name, is_key_name, is_secret_variable
 from swarm.privacy.names import check_private
 from swarm.privacy.search import search_data
@@ -36,9 +37,9 @@ _LIBRARY_PATHS: Final = (
     os.path.dirname(os.__file__),
     str(Path(__file__).parents[1]),
 )
-_PATH_LITERAL: Final = re.compile(r"""["']([\w./~-]{4,200})["']""")
+_PATH_LITERAL: Final = compile_lazily(r"""["']([\w./~-]{4,200})["']""")
 #: A line of a dotenv, INI, TOML, YAML or JSON file.
-_SETTING: Final = re.compile(
+_SETTING: Final = compile_lazily(
     r"""^[ \t{]*(?:export[ \t]+)?["']?(?P<name>[\w.-]+)["']?[ \t]*[=:][ \t]*
     (?:"(?P<double>[^"]*)"|'(?P<single>[^']*)'|(?P<bare>.*?)[ \t]*(?:[ \t]\#.*)?\r?$)""",
     re.MULTILINE | re.VERBOSE,

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from typing import Final
 
 from swarm.errors import ConfigurationError
+from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import has_private_key
 from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_secrets, list_settings
 from swarm.privacy.search import list_items, search_data
@@ -16,7 +17,7 @@ from swarm.privacy.values import has_suspect_name, is_doubtful, may_be_secret
 __all__: list[str] = []
 
 #: A text that only quotes a key's header goes on with a few characters and an ellipsis, or with prose.
-_WHOLE_KEY: Final = re.compile(
+_WHOLE_KEY: Final = compile_lazily(
     rb"PRIVATE KEY(?: BLOCK)?-----(?:(?!-----).){0,5000}?[A-Za-z0-9+/]{40}"
     rb"|PRIVATE KEY-----\s+[A-Za-z0-9+/]++(?!\s*(?:\.\.\.|\xe2\x80\xa6)|[ ,.:])"
     rb"|Private-Lines: \d|AGE-SECRET-KEY-1",

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import TOKEN_FORMATS, has_private_key
 from swarm.privacy.values import is_likely_secret, is_placeholder, is_random, is_word
 
@@ -24,7 +25,7 @@ _TOKEN_CHARACTERS: Final = bytes(1 if re.match(rb"[\w.:/@+-]", bytes([code])) el
 _LONG_RUN: Final = b"\1" * 14
 
 #: This project's API keys.
-OWN_KEY: Final = re.compile(rb"s(?<![A-Za-z]s)(?:rq|op|wk)_[\w-]{43}(?![\w-])")
+OWN_KEY: Final = compile_lazily(rb"s(?<![A-Za-z]s)(?:rq|op|wk)_[\w-]{43}(?![\w-])")
 #: The keys of GitLab, Hugging Face, OpenAI and Anthropic, and the webhooks of Slack and Discord. They are not among
 #: ``TOKEN_FORMATS``, because a variable that matches those stays here even if the code names it.
 _FURTHER_FORMATS: Final = (
@@ -36,10 +37,10 @@ _FURTHER_FORMATS: Final = (
 )
 #: An unbounded repetition would take quadratic time.
 _BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
-_TOKEN: Final = re.compile("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
-_URL_CREDENTIALS: Final = re.compile(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
+_TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
+_URL_CREDENTIALS: Final = compile_lazily(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
 #: The end of a name, and its value: in quotes, up to the end of a line or a parameter, or as a pickle's next string.
-_ASSIGNMENT: Final = re.compile(
+_ASSIGNMENT: Final = compile_lazily(
     rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w?&-]key)
         |auth(?:orization)?|cookies?|credentials?|jwt|sess(?:ion)?(?:_?id)?|sid|sig(?:nature)?)
     (?:(?:\\?["'])?[ ]*(?::[ ]*str[ ]*)?[:=][ ]*
@@ -47,10 +48,10 @@ _ASSIGNMENT: Final = re.compile(
     |\x94\x8c(?P<length>[\x06-\xc8]))""",
     re.VERBOSE,
 )
-_TEXT: Final = re.compile(rb"[!-~]{6}")
+_TEXT: Final = compile_lazily(rb"[!-~]{6}")
 #: Without quotes, such a value is probably code.
-_IDENTIFIER: Final = re.compile(rb"[A-Za-z_.]+|[A-Za-z\d]{0,12}([_.][A-Za-z\d]{0,12})+")
-_NAME_START: Final = re.compile(rb"[\w-]*\Z")
+_IDENTIFIER: Final = compile_lazily(rb"[A-Za-z_.]+|[A-Za-z\d]{0,12}([_.][A-Za-z\d]{0,12})+")
+_NAME_START: Final = compile_lazily(rb"[\w-]*\Z")
 
 
 def search_data(data: bytes, known: Mapping[bytes, str]) -> Iterator[str]:

@@ -6,6 +6,7 @@ import os
 import re
 from typing import Final
 
+from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import ACCESS_TOKEN, is_sensitive_name
 
 __all__: list[str] = []
@@ -16,30 +17,32 @@ _MIN_TOKEN_CHARS: Final = 12
 #: A longer value without a dot or a slash may be a passphrase.
 _MAX_WORD_CHARS: Final = 20
 
-_PASSWORD_NAME: Final = re.compile(
+_PASSWORD_NAME: Final = compile_lazily(
     r"(?i)(password\d?|passwd|passphrase|secret(_value)?|(access|account|api|auth|private|secret)[_-]?key)$"
 )
 #: These also occur in names such as ``first_pass``.
-_SHORT_PASSWORD_NAME: Final = re.compile(r"(?i)(?<![a-z])(pass|pwd?)$")
-_TOKEN_NAME: Final = re.compile(r"(?i)token$")
+_SHORT_PASSWORD_NAME: Final = compile_lazily(r"(?i)(?<![a-z])(pass|pwd?)$")
+_TOKEN_NAME: Final = compile_lazily(r"(?i)token$")
 #: These names look sensitive, but their values seldom are.
-_PUBLIC_NAME: Final = re.compile(r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(next|page)_?token$")
+_PUBLIC_NAME: Final = compile_lazily(r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(next|page)_?token$")
 #: Even a number or a word may be a secret if its variable has such a name.
-_SUSPECT_NAME: Final = re.compile(
+_SUSPECT_NAME: Final = compile_lazily(
     r"(?i)(?<![a-z])(auth|cred(s|entials?)?|pass(code|wd|word)?|pepper|pin|priv(ate)?|pwd?|salt)(?![a-z])"
     r"|(?<!by)pass$|pwd?$"
 )
-_SPECIAL_TOKEN: Final = re.compile(r"<[\w|/ ▁-]*>|\[[A-Z_]+\]")
+_SPECIAL_TOKEN: Final = compile_lazily(r"<[\w|/ ▁-]*>|\[[A-Z_]+\]")
 #: The gap in a template, an example, or the name of another variable.
-_PLACEHOLDER: Final = re.compile(
+_PLACEHOLDER: Final = compile_lazily(
     r"[<\[].*[>\]]|.*(\{.*\}|%[s(]).*|\$\w+|\*+|[A-Z_]+_(KEY|PASSWORD|SECRET|TOKEN)"
     r"|(?i:.*(\.\.\.|xxx|your|changeme).*|(my[_-]?)?(pass|passwd|password|pwd|secret))"
 )
-_LONG_RUN: Final = re.compile(r"[A-Za-z\d]{16,}")
-_NUMBERS: Final = re.compile(r"-?\d{1,12}(\.\d+)?([eE]-?\d+)?([,;: ] ?-?\d{1,12}(\.\d+)?)*")
-_HOST: Final = re.compile(r"([a-z][a-z\d+]*://)?(([a-z\d-]+\.)+[a-z]{2,12}|[\d.]{7,15}|[a-z-]+)(:\d+)?(/v?\d{0,2})?")
+_LONG_RUN: Final = compile_lazily(r"[A-Za-z\d]{16,}")
+_NUMBERS: Final = compile_lazily(r"-?\d{1,12}(\.\d+)?([eE]-?\d+)?([,;: ] ?-?\d{1,12}(\.\d+)?)*")
+_HOST: Final = compile_lazily(
+    r"([a-z][a-z\d+]*://)?(([a-z\d-]+\.)+[a-z]{2,12}|[\d.]{7,15}|[a-z-]+)(:\d+)?(/v?\d{0,2})?"
+)
 #: A part of a word, as in ``eu-west-1``, ``UTF8`` or ``-Xmx4g``.
-_SYLLABLE: Final = re.compile(r"([A-Z]?[a-z]{0,15}|[A-Z]{0,15})(\d{1,8}[A-Za-z]{0,2})?")
+_SYLLABLE: Final = compile_lazily(r"([A-Z]?[a-z]{0,15}|[A-Z]{0,15})(\d{1,8}[A-Za-z]{0,2})?")
 
 
 def is_plain(value: str) -> bool:

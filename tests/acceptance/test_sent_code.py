@@ -19,7 +19,8 @@ import pytest
 
 import swarm
 from swarm.client import Client
-from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.content.calls import CODE_KIND, Call, SentCode
+from swarm.content.locations import Location
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
 from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.lanes.output import OutputRelay

@@ -4,8 +4,9 @@ from typing import NamedTuple
 
 from rendezvous.ledger.code_senders import AllowCode
 from swarm.content.call_reports import Raised, encode_report
-from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.cid import raw_cid
+from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.wire import Hello
 from swarm.wire.workers import Resources

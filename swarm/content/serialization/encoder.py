@@ -15,7 +15,6 @@ import msgspec
 
 from swarm.content.call_values import (
     MAX_DEPTH,
-    SCALAR_TYPES,
     InputFile,
     Rejection,
     TooDeep,
@@ -25,6 +24,7 @@ from swarm.content.call_values import (
     suggest_lossless_conversion,
 )
 from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
 from swarm.content.serialization.files import File

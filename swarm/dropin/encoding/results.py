@@ -20,8 +20,9 @@ from itertools import chain
 from types import SimpleNamespace
 from typing import Any, Final
 
-from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, SCALAR_TYPES, Rejection, TooLarge, name_type
+from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, Rejection, TooLarge, name_type
 from swarm.content.dropin_format import ERROR, OBJECTS, PICKLE
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder

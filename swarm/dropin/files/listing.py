@@ -9,9 +9,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarm.content.file_archive import Entry, build_entry
+from swarm.content.file_archive import MAX_MEMBERS, Entry, build_entry
 from swarm.content.layout import Layout, find_root
-from swarm.content.trees import MAX_MEMBERS
 from swarm.dropin.files.writing import STAGING_PREFIX, remove_abandoned
 from swarm.errors import ConfigurationError
 from swarm.privacy.files import decide_file

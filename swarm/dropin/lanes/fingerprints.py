@@ -11,8 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.code.packing import ARGUMENT_READERS
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.pickles.state import State
 from swarm.dropin.resuming.records import identify
@@ -20,6 +19,7 @@ from swarm.dropin.resuming.runs import STARTED_NS
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.functions.imports import Module, list_modules
+from swarm.functions.source import ARGUMENT_READERS
 
 __all__: list[str] = []
 

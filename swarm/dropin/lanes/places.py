@@ -17,10 +17,11 @@ from typing import Any, Final
 import attrs
 
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, Location, SentCode
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL, Layout
+from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.settings import pickle_variables, read_settings

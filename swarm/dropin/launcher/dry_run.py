@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import Location
 from swarm.content.layout import Layout
+from swarm.content.locations import Location
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files

@@ -5,14 +5,17 @@ from __future__ import annotations
 import hashlib
 import pickle
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 from cachetools import LRUCache
 
-from swarm.content.call_values import SCALAR_TYPES, InputFile
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import Pickled, digest_stable, has_volatile, is_definition
 from swarm.dropin.pickles.state import State
+
+if TYPE_CHECKING:
+    from swarm.content.call_values import InputFile
 
 __all__: list[str] = []
 

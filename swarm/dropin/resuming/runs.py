@@ -15,12 +15,11 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
-from swarm.code.usage import OWN_DISTRIBUTION
 from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.local_tasks import LocalTasks
 from swarm.dropin.resuming.records import RUN_SHIFT, Defined, Delivered, Sent, Started, TaskKey
-from swarm.functions.distributions import list_installed
+from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
 __all__: list[str] = []
 

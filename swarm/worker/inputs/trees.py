@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from swarm.content.cid import LEAF_BYTES
-from swarm.content.file_archive import Action, Stored, is_file_archive, read_archive, write_file
-from swarm.content.trees import MAX_MEMBERS, Member, measure_member, read_members
+from swarm.content.file_archive import MAX_MEMBERS, Action, Stored, is_file_archive, read_archive, write_file
+from swarm.content.trees import Member, measure_member, read_members
 from swarm.errors import MalformedInput
 
 __all__: list[str] = []

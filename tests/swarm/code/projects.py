@@ -4,7 +4,7 @@ import importlib
 import subprocess
 
 from swarm.code.packing import collect_project
-from swarm.content.calls import Location
+from swarm.content.locations import Location
 from tests.package_index import list_files, write_files
 
 

@@ -22,6 +22,14 @@ from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
 
 SWARM = Path(sys.executable).with_name("swarm")
+#: Every program imports these before it starts.
+LIGHT_MODULES = [
+    *(f"swarm.dropin.{name}" for name in ("loading", "notices", "options", "files.rules", "files.tracking")),
+    *(f"swarm.dropin.encoding.{name}" for name in ("library_options", "pickling", "settings")),
+    *(f"swarm.dropin.{name}" for name in ("guest.witness", "pickles.restrictions", "resuming.runs")),
+    *(f"swarm.functions.{name}" for name in ("distributions", "imports", "source")),
+    *("swarm.pool.futures", "swarm.pool.notices", "swarm.privacy.source", "swarm.privacy.variables"),
+]
 PRINT_CHOICE = "from swarm.dropin.options import parse_options; print(parse_options().with_local)"
 
 
@@ -187,3 +195,10 @@ def test_the_command_imports_no_slow_module():
     modules = list_imports("swarm.cli.swarm", "swarm.cli.jobs.python_options")
     assert list_packages(modules) == {"swarm"}
     assert modules.isdisjoint({"hashlib", "pathlib", "shutil", "socket", "subprocess", "tempfile"})
+
+
+def test_the_light_modules_import_only_a_few_packages():
+    modules = list_imports(*LIGHT_MODULES)
+    assert list_packages(modules) <= {"attr", "attrs", "cachetools", "msgspec", "orjson", "swarm", "typing_extensions"}
+    assert modules.isdisjoint({"email", "http", "importlib.metadata", "ssl", "tarfile"})
+    assert modules.isdisjoint({"swarm.api", "swarm.code", "swarm.content.serialization", "swarm.model", "swarm.wire"})

@@ -3,8 +3,9 @@
 import msgspec
 import pytest
 
-from swarm.content.calls import CODE_KIND, Call, Location, SentCode
+from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.cid import raw_cid
+from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskFailed, Tools
 from swarm.functions.children import open_children
