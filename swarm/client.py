@@ -56,6 +56,7 @@ from swarm.wire import (
 )
 from swarm.wire import Receipt as SignedReceipt
 from swarm.wire.payments import JobCost
+from swarm.wire.tasks import TasksCancelled
 
 if TYPE_CHECKING:
     import httpx
@@ -369,6 +370,24 @@ class Client(ScheduleCalls, OpenJobCalls):
         for start in range(0, len(tasks), MAX_TASKS_PER_SUBMISSION):
             body = encode({"tasks": tasks[start : start + MAX_TASKS_PER_SUBMISSION]})
             self._connection.send("POST", "/v1/cancellations", body=body)
+
+    def _cancel_waiting_tasks(self, tasks: Sequence[TaskId]) -> list[TaskId]:
+        """Cancel the tasks that no worker has started, and return their IDs. A root of 0.4.0 cancels none.
+
+        Unstarted tasks that were already cancelled are returned too, because a request may be repeated.
+        """
+        cancelled: list[TaskId] = []
+        for start in range(0, len(tasks), MAX_TASKS_PER_SUBMISSION):
+            body = encode({"tasks": tasks[start : start + MAX_TASKS_PER_SUBMISSION]})
+            try:
+                cancelled += self._connection.call(
+                    "POST", "/v1/cancellations/unstarted", TasksCancelled, body=body
+                ).tasks
+            except ApiError as exc:
+                if exc.status not in UNSUPPORTED_STATUSES:
+                    raise
+                break
+        return cancelled
 
     def cancel_job(self, job: JobId) -> dict[str, Any]:
         """Cancel a job's unfinished tasks, and return a dictionary with their number in ``changed``."""

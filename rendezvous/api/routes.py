@@ -137,6 +137,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/tasks/{id}/receipt", receipt.receipt, roles=_ANY_KEY),
     Route("POST", "/v1/tasks/{id}/cancel", tasks.cancel_task, roles=_OWNER),
     Route("POST", "/v1/cancellations", tasks.cancel_tasks, roles=_OWNER),
+    Route("POST", "/v1/cancellations/unstarted", tasks.cancel_unstarted_tasks, roles=_OWNER),
     Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, roles=_OWNER),
     Route("GET", "/v1/jobs", tasks.jobs, roles=_OWNER, item=JobView, queries=_PAGED),
     Route("POST", "/v1/jobs", open_jobs.open_job, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,), body_optional=True),

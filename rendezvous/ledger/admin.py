@@ -73,6 +73,7 @@ _UNPARK_JOB: Final = Sql("""
     SELECT 'job', id, :who, '', :now, 0 FROM jobs WHERE n = :job
     ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
 """)
+_RESTORED_AT: Final = Sql("SELECT coalesce(max(begun_at), 0) FROM recovery")
 _ACTIVE_OF_JOB: Final = Sql("""
     SELECT seq FROM tasks WHERE status = 'active' AND job + 0 = (SELECT n FROM jobs WHERE id = :job)
 """)  # the addition selects the small index of active tasks
@@ -324,8 +325,14 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
     A worker that holds one is notified in its next poll, and its result is rejected. For a funded task, however, a
     result that was already in flight is still accepted (see ``tasks.report``).
     """
+    # A restored ledger does not know which tasks were granted after its backup.
+    restored_at = tx.db.rows(_RESTORED_AT)[0][0] if op.only_unstarted else 0.0
 
     def handle(row: TaskRow) -> Status | Refusal:
+        if op.only_unstarted and (row.fence or row.created_at <= restored_at):
+            return Refusal(RefusalCode.WRONG_STATUS, "a worker may have started the task")
+        if op.only_unstarted and row.status is Status.CANCELLED:  # the first response may have been lost
+            return row.status
         if row.status in TERMINAL:
             return _wrong_status(row, "cancelled")
         if row.status is not Status.ACTIVE or row.reward_wei == "0":

@@ -313,3 +313,9 @@ class EventView(Response, frozen=True):
     reason: str | None = None
     detail: str | None = None
     job: str | None = None
+
+
+class TasksCancelled(Response, frozen=True):
+    """The tasks that are cancelled, and that no worker has started."""
+
+    tasks: tuple[str, ...]

@@ -50,6 +50,7 @@ from swarm.wire import (
     TaskView,
 )
 from swarm.wire.payments import JobCost
+from swarm.wire.tasks import TasksCancelled
 
 MAX_PAGE: Final = 500
 LIMIT: Final = Query(name="limit", help="Maximum number of items per page.", default=100, at_least=1, at_most=MAX_PAGE)
@@ -387,6 +388,18 @@ async def cancel_tasks(server: ApiServer, call: Posted[TaskIds]) -> TasksChanged
     identity = call.identity
     outcomes = await server.ledger.call(Cancel(owner=identity.owner_filter, who=identity.owner, tasks=call.body.tasks))
     return TasksChanged(changed=sum(not isinstance(entry.outcome, Refusal) for entry in outcomes))
+
+
+async def cancel_unstarted_tasks(server: ApiServer, call: Posted[TaskIds]) -> TasksCancelled:
+    """Cancel those of up to 1,000 tasks that no worker has started.
+
+    Other tasks are left as they are. The response includes unstarted tasks that were already cancelled, so the request
+    can be repeated.
+    """
+    identity = call.identity
+    op = Cancel(owner=identity.owner_filter, who=identity.owner, tasks=call.body.tasks, only_unstarted=True)
+    outcomes = await server.ledger.call(op)
+    return TasksCancelled(tasks=tuple(entry.task for entry in outcomes if not isinstance(entry.outcome, Refusal)))
 
 
 async def replay_task(server: ApiServer, call: Call) -> Outcome | Refusal:

@@ -48,6 +48,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "heartbeat": {"is_drop_in": False},
     "reserve_space": {"size_bytes": 20_000_000},
     "cancel_tasks": {"tasks": [_TASK]},
+    "cancel_unstarted_tasks": {"tasks": [_TASK]},
     "add": {"name": "teas", "cron": "0 6 * * mon", "timezone": "Europe/Berlin", "submission": _SUBMISSION},
     "change": {"cron": "0 6 * * *", "paused": False},
     "deliver": {"job": _TASK, "force": False},

@@ -403,6 +403,8 @@ class Cancel(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):
     job: JobId | None = None
     #: Jobs are processed in batches. This is the last task of the previous batch.
     after: TaskId | None = None
+    #: Reject tasks that a worker may have started, and accept those that were cancelled before any did.
+    only_unstarted: bool = False
 
 
 class Replay(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):

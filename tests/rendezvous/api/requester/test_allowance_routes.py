@@ -155,7 +155,7 @@ SPENDING_ROUTES = {
 }
 #: The routes that write, but cannot add a reward.
 OTHER_ROUTES = """
-    /v1/jobs/{id}/heartbeat /v1/tasks/{id}/space
+    /v1/jobs/{id}/heartbeat /v1/tasks/{id}/space /v1/cancellations/unstarted
     /v1/jobs/{id}/live-output /v1/tasks/{id}/live-output /v1/tasks/{id}/output
     /v1/successor /v1/enrolments /v1/contents /v1/cancellations /v1/uploads/{id} /v1/blocks /v1/statements
     /v1/robots /v1/robots/batch /v1/signing-key /v1/alerts/test /v1/rules /v1/schedules/{id}/deliver

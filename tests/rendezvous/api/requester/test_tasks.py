@@ -197,6 +197,23 @@ async def test_unknown_query_parameter_suggests_closest(tmp_path: Path) -> None:
         assert "limit" in reply.body["error"]["message"]
 
 
+async def test_only_tasks_that_were_never_granted_are_taken_back(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        carol = await api.requester("carol")
+        alice = await api.worker("alice")
+        await api.submit(carol, 2)
+        held, released = (await alice.poll(free=2, want=2))["grants"]
+        await alice.poll(released=[{"task": released["task"]["id"], "fence": released["fence"]}])
+        (waiting,) = await api.submit(carol, urls=["http://h.example/waiting"])
+        (foreign,) = await api.submit(api.operator, urls=["http://h.example/foreign"])
+        tasks = [held["task"]["id"], released["task"]["id"], waiting, foreign]
+
+        for _ in range(2):
+            assert (await carol.post("/v1/cancellations/unstarted", {"tasks": tasks})).data == {"tasks": [waiting]}
+        statuses = [(await api.operator.get(f"/v1/tasks/{one}")).data["status"] for one in tasks]
+        assert statuses == ["active", "pending", "cancelled", "pending"]
+
+
 async def test_second_cancel_returns_wrong_status(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")
