@@ -66,6 +66,8 @@ class Kind(enum.StrEnum):
     WRITTEN = "written"
     #: A path that a call could not create, change or remove.
     READ_ONLY = "read_only"
+    #: A ``host:port`` or a host that a call could not reach, because its sandbox has no network.
+    NETWORK = "network"
 
 
 #: A kind and a name. Later releases may add kinds.
@@ -73,7 +75,10 @@ Observation = tuple[Annotated[str, Meta(max_length=16)], Annotated[str, Meta(max
 
 
 class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A process's version of Python, and what it has observed since its last report."""
+    """A process's version of Python, and what it has observed since its last report.
+
+    A process with its caller's layout then repeats what it has lacked before, as far as there is room.
+    """
 
     python: PythonVersion
     observations: Annotated[tuple[Observation, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -34,6 +34,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.functions.network import NetworkObserver, is_isolated
 from swarm.functions.view import View
 from swarm.functions.wrappers import Wrapper, find_caller, get_package, iter_frames, replace_everywhere, watch_method
 
@@ -43,10 +44,15 @@ __all__: list[str] = []
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: These list the program's directory, but only look for modules and their metadata.
 _PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "pkgutil")
+_IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 _MAX_PER_DIRECTORY: Final = 5
 #: The limit on what a process remembers.
 _MAX_SEEN: Final = 10_000
+#: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
+_REPEATED_KINDS: Final = frozenset(
+    {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
+)
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
 #: The variables that the caller has withheld, and whether every lookup of each matters. For one that no release has
@@ -74,6 +80,9 @@ class Observer:
         self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else self._home)
         self._seen: Final[set[tuple[Kind, str]]] = set()
         self._new: list[tuple[Kind, str]] = []
+        #: The observations that every report repeats, oldest first, in their reported form.
+        self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
+        self._network: Final = NetworkObserver()
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -105,6 +114,8 @@ class Observer:
             Wrapper(shutil.which, self._note_error, self._note_which),
             Wrapper(tempfile.gettempdir, self._note_error, self._note_temporary),
         ]
+        if is_isolated():
+            wrappers += self._network.install()
         replace_everywhere(wrappers)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
@@ -122,29 +133,29 @@ class Observer:
         self._known.update(map(os.fsdecode, returned))
         for path in self._find_written():
             self._add(Kind.WRITTEN, self._shorten(path))
+        for name in self._network.list_failures():
+            self._add(Kind.NETWORK, name)
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         observations = self._list_withheld_reads()
-        size_bytes = len(ascii(observations))
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not (candidates or read_files or observations):
+        elif not (candidates or read_files or observations or self._repeated):
             return _EMPTY_REPORT
         else:
             self._new = []
-        for kind, name in dict.fromkeys(candidates):
-            if kind is Kind.MODULE and sys.modules.get(name) is not None:  # a later finder has provided it
-                continue
-            observations.append(_encode_observation(kind, name))
-            size_bytes += len(ascii(observations[-1][1])) + len(kind) + len('["",],')
-            if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
-                return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=True, read_files=read_files)
-        return EnvironmentReport(OWN_PYTHON, tuple(observations), read_files=read_files)
+        new = {one: _encode_observation(*one) for one in candidates if not _is_provided(*one)}
+        is_partial = _fill_report(observations, new.values())
+        if self._view is not None:
+            self._repeat(observations, new)
+        return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=is_partial, read_files=read_files)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
         if name.partition(".")[0] not in sys.stdlib_module_names:
             self._add_package(Kind.MODULE, name)
+            if self._view is not None and self._is_own(_find_importer()):
+                self._remember(Kind.MODULE, name)
 
     def find_distributions(self, context: Any) -> tuple[()]:
         """Note a search of ``importlib.metadata``. One for a name gets here only if it has found nothing."""
@@ -159,6 +170,25 @@ class Observer:
         """Return the observations that may void a result. They are in every report, and no limit drops them."""
         observations = [_encode_observation(Kind.WITHHELD, name) for name in sorted(self._missed)]
         return observations + [_encode_observation(Kind.ALL_VARIABLES, name) for name in sorted(self._copiers)]
+
+    def _repeat(self, observations: list[tuple[str, str]], new: Collection[tuple[Kind, str]]) -> None:
+        """Add the earlier observations that still hold to a report, latest first, and remember its new ones."""
+        size_bytes = len(ascii(observations))
+        for (kind, name), encoded in reversed(list(self._repeated.items())):
+            if (kind, name) in new or _is_provided(kind, name) or _encode_observation(kind, name) != encoded:
+                continue
+            size_bytes += _measure_observation(encoded)
+            if size_bytes > MAX_OBSERVED_BYTES or len(observations) >= MAX_OBSERVATIONS:
+                break
+            observations.append(encoded)
+        for kind, name in new:
+            if kind in _REPEATED_KINDS:
+                self._remember(kind, name)
+
+    def _remember(self, kind: Kind, name: str) -> None:
+        self._repeated[kind, name] = _encode_observation(kind, name)
+        if len(self._repeated) > MAX_OBSERVATIONS:
+            del self._repeated[next(iter(self._repeated))]
 
     def _add_package(self, kind: Kind, name: str) -> None:
         self._add(kind, name)
@@ -348,6 +378,31 @@ class Observer:
                 self._known.add(path)
                 paths.append(path)
         return paths
+
+
+def _fill_report(observations: list[tuple[str, str]], new: Iterable[tuple[str, str]]) -> bool:
+    """Add observations to a report, and return whether it has reached a limit."""
+    size_bytes = len(ascii(observations))
+    for observation in new:
+        observations.append(observation)
+        size_bytes += _measure_observation(observation)
+        if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
+            return True
+    return False
+
+
+def _measure_observation(observation: tuple[str, str]) -> int:
+    kind, text = observation
+    return len(ascii(text)) + len(kind) + len('["",],')
+
+
+def _is_provided(kind: Kind, name: str) -> bool:
+    """Return whether a later finder has provided a module."""
+    return kind is Kind.MODULE and sys.modules.get(name) is not None
+
+
+def _find_importer() -> FrameType | None:
+    return next((frame for frame in iter_frames() if get_package(frame) not in _IMPORT_SYSTEM), None)
 
 
 def _encode_observation(kind: Kind, name: str) -> tuple[str, str]:

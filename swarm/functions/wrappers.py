@@ -10,7 +10,7 @@ import os
 import pkgutil
 import sys
 from collections.abc import Callable, Collection, Iterator
-from types import FrameType
+from types import FrameType, MethodType
 from typing import Any, Final
 
 __all__: list[str] = []
@@ -62,6 +62,13 @@ class Wrapper:
     def __reduce__(self) -> tuple[object, ...]:
         module = self.function.__module__.replace("posix", "os").lstrip("_")
         return pkgutil.resolve_name, (f"{module}:{self.function.__name__}",)
+
+
+class MethodWrapper(Wrapper):
+    """A method that reports its outcome."""
+
+    def __get__(self, instance: object, _owner: type | None = None) -> Any:
+        return self if instance is None else MethodType(self, instance)
 
 
 def watch_method(owner: type, name: str, on_call: Callable[..., None]) -> None:

@@ -1,0 +1,141 @@
+"""What the sandboxes of the drop-ins report about the network, and about what earlier calls have lacked."""
+
+import socket
+import textwrap
+
+import pytest
+
+from swarm.content.environment import Kind
+from swarm.pool.bundles import read_environment
+from swarm.wire import NewTask, Requires
+from tests.acceptance.harness import Scene
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+
+pytestmark = pytest.mark.xdist_group("observations")  # so that the swarm is started only once
+
+PROGRAM = """
+import asyncio, contextlib, multiprocessing, os, shutil, socket, subprocess, sys, tempfile, urllib.request
+
+def call(number):
+{body}
+
+if __name__ == "__main__":
+    with multiprocessing.Pool(1) as pool:
+        for number in range({calls}):
+            print(pool.apply(call, [number]))
+"""
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("observations")) as scene:
+        yield Caller(Lab(scene))
+
+
+def observe(caller, body, *options, calls=1):
+    """Run a function's body in successive tasks. Return the finished program, and the report of each task."""
+    source = PROGRAM.format(body=textwrap.indent(textwrap.dedent(body), "    "), calls=calls)
+    write_files(caller.home, {"observed/main.py": source})
+    earlier = {task.id for task in caller.client.tasks()}
+    done = caller.run(SWARM, "python", *options, "observed/main.py")
+    assert done.returncode == 0, done.stderr
+    (job,) = {task.job for task in caller.client.tasks() if task.id not in earlier}
+    results = sorted(caller.client.results(job), key=lambda result: result.task)
+    return done, [read_environment(result) for result in results]
+
+
+def list_names(report, kind):
+    return [name for one, name in (report.observations if report else ()) if one == kind]
+
+
+def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
+    body = """
+        for attempt in (
+            lambda: urllib.request.urlopen("http://data.invalid/"),
+            lambda: socket.gethostbyname("name.invalid"),
+            lambda: socket.socket().connect_ex(("192.0.2.1", 81)),
+            lambda: socket.socket(type=socket.SOCK_DGRAM).sendto(b"", ("192.0.2.1", 82)),
+            lambda: socket.create_connection(("localhost", 83), timeout=5),
+            lambda: asyncio.run(asyncio.open_connection("127.0.0.1", 84)),
+        ):
+            try:
+                attempt()
+            except OSError as error:
+                last = error
+        return type(last).__name__
+    """
+    done, (report,) = observe(caller, body)
+    hosts = ["data.invalid:80", "name.invalid", "192.0.2.1:81", "192.0.2.1:82", "localhost:83", "localhost:84"]
+    assert list_names(report, Kind.NETWORK) == hosts
+    assert done.stdout == "ConnectionRefusedError\n"
+    assert "invalid" not in done.stderr
+
+
+def test_what_needs_no_network_is_not_reported(caller):
+    body = """
+        socket.getfqdn()
+        socket.gethostbyname(socket.gethostname())
+        for attempt in (
+            lambda: socket.getaddrinfo(socket.gethostname(), 80, socket.AF_INET6),
+            lambda: socket.getaddrinfo("name.invalid", 80, flags=socket.AI_NUMERICHOST),
+            lambda: socket.socket(socket.AF_UNIX).connect("missing"),
+            lambda: socket.socket(type=socket.SOCK_DGRAM).connect(("192.0.2.1", 80)),
+        ):
+            with contextlib.suppress(OSError):
+                attempt()
+        assert socket.socket().connect_ex(("127.0.0.1", 8001))
+        socket.create_server(("127.0.0.1", 8001)).close()
+        assert socket.socket().connect_ex(("127.0.0.1", 8002))
+        server = "import socket; server = socket.create_server(('127.0.0.1', 8002)); print(flush=True); input()"
+        with subprocess.Popen([sys.executable, "-c", server], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+            process.stdout.readline()
+            asyncio.run(asyncio.open_connection("localhost", 8002))
+            process.kill()
+    """
+    _, (report,) = observe(caller, body)
+    assert list_names(report, Kind.NETWORK) == []
+
+
+def test_a_worker_that_grants_the_network_reports_no_refusal(caller):
+    worker = caller.lab.start_worker("open", "--accept-code-from", "alice", "--grant", "network", "--label", "open")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        body = f"assert socket.socket().connect_ex({closed.getsockname()})"
+        _, (report,) = observe(caller, body, "--label", "open")
+    worker.process.stop()
+    assert list_names(report, Kind.NETWORK) == []
+
+
+def test_later_reports_repeat_what_the_process_has_lacked(caller):
+    write_files(caller.home, {"rates.txt": ""})
+    body = """
+        if number == 0:
+            os.path.exists("rates.txt")
+            shutil.which("absent-program")
+            socket.socket().connect_ex(("127.0.0.1", 83))
+            with contextlib.suppress(ImportError):
+                __import__("absent" + "_module")
+            open("left.txt", "w").close()
+        if number == 2:
+            for index in range(25):
+                shutil.which(str(index).ljust(450, "x"))
+        if number == 3:
+            for index in range(10):
+                shutil.which(str(index).ljust(450, "y"))
+    """
+    done, (first, second, _, last) = observe(caller, body, calls=4)
+    assert list_names(first, Kind.WRITTEN)
+    repeated = {Kind.MODULE, Kind.NETWORK, Kind.PATH, Kind.PROGRAM, Kind.VARIABLE}
+    assert {kind for kind, _ in second.observations} == repeated
+    assert set(second.observations) < set(first.observations)
+    assert [name[-1] for _, name in last.observations[:11]] == [*"y" * 10, "x"]
+    assert not last.is_partial
+    assert done.stderr.count("looked for files that only this machine has") == 1
+
+
+def test_the_client_takes_back_a_task_that_no_worker_has_started(caller):
+    task = NewTask(kind="noop", urls=("http://h.example/",), requires=Requires(labels=("absent",)))
+    (submitted,) = caller.client.submit([task]).tasks
+    assert caller.client._cancel_waiting_tasks([submitted]) == [submitted]
