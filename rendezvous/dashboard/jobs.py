@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from rendezvous.api.operator.workers import id_of
+from rendezvous.api.preparations import describe_preparations
 from rendezvous.api.requester.calls import list_worker_names, summarize_calls
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
@@ -40,6 +41,7 @@ MAX_SCANNED_JOBS: Final = 1_000
 #: Number of sites for which the page explains why the next task is waiting.
 MAX_EXPLAINED_SITES: Final = 3
 MAX_SITES: Final = 20
+MAX_PREPARING_WORKERS: Final = 10
 #: If that is not enough for a job's report, one of the page's next updates has it.
 REPORT_WAIT_S: Final = 0.1
 STATES: Final = {"": "All", "running": "Running", "ended": "Finished"}
@@ -113,6 +115,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
             "cost": (await server.money.read_costs([job_id], wait=False)).get(job_id),
+            "preparations": () if view.done else describe_preparations(server, job_id, limit=MAX_PREPARING_WORKERS),
             "stalls": await find_job_stalls(server, view),
             "report": await server.reports.get(view, wait_s=REPORT_WAIT_S) if view.total <= MAX_JUDGED_TASKS else None,
             "format_remedy": format_remedy,

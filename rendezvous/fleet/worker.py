@@ -13,6 +13,7 @@ from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
 from swarm.wire.network import Arrivals, Peers, Transports
+from swarm.wire.preparations import INSTALLING, Preparation
 from swarm.wire.workers import UNPAID, Stall
 
 __all__: list[str] = []
@@ -102,6 +103,8 @@ class Worker:
     gossip: bool = False
     stats: Stats = attrs.field(factory=Stats)
     network: NetworkStatus = attrs.field(factory=NetworkStatus)
+    #: Those in its last poll. They are not saved.
+    preparations: tuple[Preparation, ...] = ()
     last_poll: float | None = None
     #: The time of its last hello.
     introduced: float = float("-inf")
@@ -152,6 +155,13 @@ class Worker:
             gossip=poll.gossip,
             transports=previous.transports if poll.transports is None else poll.transports,
         )
+
+    def record_preparations(self, poll: PollRequest) -> None:
+        self.preparations = poll.preparations
+        installing = frozenset(one.job for one in poll.preparations if one.step in INSTALLING)
+        if installing != self.facts.installing:
+            self.facts = msgspec.structs.replace(self.facts, installing=installing)
+            self.idle_at = None  # it may now get tasks that it did not get before
 
     def build_status(self) -> SeenWorker:
         """Build the status to save in the ledger."""

@@ -35,6 +35,7 @@ from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task, s
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.spot_checks import discard_held_results
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
+from rendezvous.ledger.tasks.unstarted import StartCheck
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
 from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
@@ -73,7 +74,6 @@ _UNPARK_JOB: Final = Sql("""
     SELECT 'job', id, :who, '', :now, 0 FROM jobs WHERE n = :job
     ON CONFLICT (scope, name) DO UPDATE SET resumed_to = 0 WHERE pauses.resumed_to IS NOT NULL
 """)
-_RESTORED_AT: Final = Sql("SELECT coalesce(max(begun_at), 0) FROM recovery")
 _ACTIVE_OF_JOB: Final = Sql("""
     SELECT seq FROM tasks WHERE status = 'active' AND job + 0 = (SELECT n FROM jobs WHERE id = :job)
 """)  # the addition selects the small index of active tasks
@@ -325,11 +325,10 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
     A worker that holds one is notified in its next poll, and its result is rejected. For a funded task, however, a
     result that was already in flight is still accepted (see ``tasks.report``).
     """
-    # A restored ledger does not know which tasks were granted after its backup.
-    restored_at = tx.db.rows(_RESTORED_AT)[0][0] if op.only_unstarted else 0.0
+    starts = StartCheck(tx) if op.only_unstarted else None
 
     def handle(row: TaskRow) -> Status | Refusal:
-        if op.only_unstarted and (row.fence or row.created_at <= restored_at):
+        if starts is not None and starts.may_have_started(row):
             return Refusal(RefusalCode.WRONG_STATUS, "a worker may have started the task")
         if op.only_unstarted and row.status is Status.CANCELLED:  # the first response may have been lost
             return row.status

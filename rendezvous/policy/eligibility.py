@@ -75,6 +75,8 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_stalled: bool = False
     #: What it offers to function calls, unless it is too old to say.
     resources: Resources | None = None
+    #: The jobs for which it is installing packages or Python. Their calls would only hold its cores.
+    installing: frozenset[JobId] = frozenset()
 
     @property
     def has_host_rules(self) -> bool:
@@ -292,6 +294,9 @@ def check_reward(reward_wei: Wei, facts: WorkerFacts) -> Refusal | None:
     if facts.filter is None or reward_wei >= (minimum_wei := int(facts.filter.min_reward_wei)):
         return None
     return Refusal(RefusalCode.DECLINED, f"the reward is below this worker's --min-reward of {show_wei(minimum_wei)}")
+
+
+IS_INSTALLING: Final = Refusal(RefusalCode.CONCURRENCY_LIMIT, "this worker is still installing")
 
 
 def check_wage(job: JobId | None, facts: WorkerFacts) -> Refusal | None:

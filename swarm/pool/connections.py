@@ -33,6 +33,11 @@ def report_calls(job: str, finished: int, total: int | None, *, unfinished: int,
     """Take the progress of a drop-in. Only ``swarm python`` shows it."""
 
 
+def shows_progress() -> bool:
+    """Return whether the terminal has a row for the progress. Only ``swarm python`` draws one."""
+    return False
+
+
 class PatientClient(Client):
     """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
 

@@ -277,7 +277,8 @@ def open_session(
     client._send_heartbeat(run.job, is_drop_in=swarm.is_drop_in)
     threads.start(send_heartbeats, "pool_heartbeat")
     router = Router(client, run.job, options, included) if swarm.route_class.is_offered else None
-    return Session(run, TaskBuilder(client, run.job, options), Watcher(client, run.job, options.labels), router)
+    watcher = Watcher(client, run.job, options.labels, get_connections().shows_progress)
+    return Session(run, TaskBuilder(client, run.job, options), watcher, router)
 
 
 def check_not_importing() -> None:

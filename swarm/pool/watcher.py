@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from swarm.api.results import Result
@@ -17,6 +17,7 @@ from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
 from swarm.pool.routes import Route
+from swarm.wire.preparations import PreparationView, summarize_preparations
 from swarm.wire.workers import CALL_RETRIED, Stall
 
 if TYPE_CHECKING:
@@ -39,8 +40,13 @@ _LASTING: Final = _MISSING | {
 MAX_DELIVERY_CHECKS: Final = 30
 #: The number of checks without a running call, after which a pool says who holds the cores.
 MAX_WAITING_CHECKS: Final = 10
+#: The number of checks without a new result, after which a pool says what its workers are preparing.
+MAX_PREPARING_CHECKS: Final = 3
 #: Leaves room for a prefix on a terminal of 80 columns.
 _NOTICE_WIDTH: Final = 70
+#: A worker could report another error in each poll.
+_MAX_FAULTS: Final = 20
+_INDEX_HINT: Final = "Its owner can allow that connection, or set UV_DEFAULT_INDEX to a mirror."
 
 _log = logging.getLogger("swarm.pool")
 
@@ -60,7 +66,12 @@ class Watcher:
     #: The checks that have found progress, in all pools. A program's wait for its own calls is not reported.
     _progress_checks: ClassVar[int] = 0
 
-    def __init__(self, client: Client, job: JobId, labels: Sequence[str]) -> None:
+    def __init__(
+        self, client: Client, job: JobId, labels: Sequence[str], shows_progress: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._shows_progress = shows_progress
+        self._preparing_checks = 0
+        self._has_named_preparations = False
         self._client = client
         self._job = job
         self._labels = labels
@@ -93,6 +104,7 @@ class Watcher:
         job = self._client.job(self._job)  # read last, so that its stalls include any that a call has met
         stalls = job.stalls
         self._warn_of_faults(job.faults)
+        self._check_preparations(job.preparations, job.counts)
         self._check_wait(job.counts, whys.values())
         warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in stalls}
         undelivered = {}
@@ -109,9 +121,22 @@ class Watcher:
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
 
+    def _check_preparations(self, preparations: Sequence[PreparationView], counts: Mapping[str, int]) -> None:
+        """Name each unreachable index once, and what workers are preparing if no result has arrived for a while."""
+        for one in preparations:
+            if one.error and one.error not in self._faults and len(self._faults) < _MAX_FAULTS:
+                self._faults.add(one.error)
+                _log.warning("%s\n%s", _format_notice(f"{one.describe()}."), _INDEX_HINT)
+        is_waiting = preparations and _count_finished(counts) == self._finished
+        self._preparing_checks = self._preparing_checks + 1 if is_waiting else 0
+        if self._preparing_checks == MAX_PREPARING_CHECKS and not self._has_named_preparations:
+            self._has_named_preparations = True
+            if not self._shows_progress():
+                _log.warning("Waiting for workers: %s.", summarize_preparations(preparations))
+
     def _check_wait(self, counts: Mapping[str, int], whys: Iterable[Mapping[str, Any]]) -> None:
         """Say who holds the cores, if none of the program's calls has run for a while."""
-        finished = sum(counts.get(status, 0) for status in TERMINAL)
+        finished = _count_finished(counts)
         if counts.get(Status.ACTIVE) or finished != self._finished:
             Watcher._progress_checks += 1
         holders = next((why["holders"] for why in whys if why.get("holders")), ())
@@ -164,6 +189,10 @@ class Watcher:
             return f"Calls of {call.route.name}() are waiting: {why['message']}"
         unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None
         return call.route.describe_no_worker(call.definition, self._labels, unmet)
+
+
+def _count_finished(counts: Mapping[str, int]) -> int:
+    return sum(counts.get(status, 0) for status in TERMINAL)
 
 
 def _format_notice(text: str) -> str:

@@ -33,6 +33,7 @@ from swarm.wire import (
 )
 from swarm.wire.base import ReportText
 from swarm.wire.network import Arrivals, Peers, Transports
+from swarm.wire.preparations import MAX_PREPARATIONS, Preparation
 from swarm.wire.workers import Stall
 
 #: The WebSocket close code for a revoked API key. The worker must not reconnect.
@@ -90,6 +91,8 @@ class Released(Request, frozen=True):
 
     task: TaskIdText
     fence: Fence
+    #: True if the call has only waited for an installation. Sent only after a response with ``accepts_preparations``.
+    is_unstarted: bool = False
 
 
 class Held(Request, frozen=True):
@@ -211,6 +214,8 @@ class PollRequest(Request, frozen=True):
     transports: Transports | None = None
     #: The jobs that have only idle processes on the worker. Sent only after a response with ``accepts_idle_jobs``.
     idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
+    #: All current installations and downloads. Sent only after a response with ``accepts_preparations``.
+    preparations: Annotated[tuple[Preparation, ...], Meta(max_length=MAX_PREPARATIONS)] = ()
 
 
 class Outcome(Response, frozen=True):
@@ -306,8 +311,11 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     code_senders: tuple[str, ...] | None = None
     #: True if polls may include ``idle_jobs``.
     accepts_idle_jobs: bool = False
-    #: Those of the poll's ``idle_jobs`` that are done, abandoned or deleted. The worker ends their idle processes.
+    #: The jobs in the poll's ``idle_jobs`` and ``preparations`` that are done, abandoned or deleted. The worker ends
+    #: their idle processes and their builds.
     ended_jobs: tuple[str, ...] = ()
+    #: True if polls may include ``preparations``, and the entries of ``released`` may include ``is_unstarted``.
+    accepts_preparations: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

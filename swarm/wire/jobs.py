@@ -8,6 +8,7 @@ from swarm.formatting.counts import number_of
 from swarm.model import Settle
 from swarm.wire.base import CidText, Count, Request, Response
 from swarm.wire.payments import JobCost
+from swarm.wire.preparations import PreparationView
 from swarm.wire.tasks import AcceptedBy, CrawlRules, ResultView
 from swarm.wire.workers import Stall
 
@@ -152,6 +153,8 @@ class JobView(Response, frozen=True):
     is_interrupted: bool = False
     #: The time of its program's last heartbeat, if they stopped while the job was open.
     abandoned_at: float | None = None
+    #: What workers are installing or downloading for an unfinished job. Omitted from lists.
+    preparations: tuple[PreparationView, ...] = ()
 
 
 class Heartbeat(Request, frozen=True):

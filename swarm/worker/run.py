@@ -65,6 +65,7 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.outbox.upload import Uploads, referenced_cids
 from swarm.worker.p2p import PeerHandle, find_root_urls, run_peer
 from swarm.worker.payee import Payee
+from swarm.worker.preparations import PreparationReporter, Preparations
 from swarm.worker.rendering import open_shared_browser
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch
@@ -262,7 +263,13 @@ async def work(
     log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
 
     children = find_children(means.executors)
-    marks = MarkKeeper(IdleJobReporter(api, children), identity.directory / MARK_FILE)
+    preparations = Preparations()
+    progress = PreparationReporter(IdleJobReporter(api, children), preparations)
+    marks = MarkKeeper(progress, identity.directory / MARK_FILE)
+
+    def request_update() -> None:
+        machine.request_update(clock())
+        wake.notify()
 
     def era() -> int:
         return max(marks.era, api.settings.swarm.term)  # older roots have only a term, which each restore raises
@@ -311,6 +318,7 @@ async def work(
         statements.check()
         marks.on_new_era = statements.check
         nursery.start_soon(marks.run)
+        nursery.start_soon(progress.run, request_update)
         nursery.start_soon(statements.run)
 
         def reconnected() -> None:
@@ -363,6 +371,7 @@ async def work(
                 traffic=traffic,
                 on_received=counters.add_downloaded,
                 start_soon=nursery.start_soon,
+                preparations=preparations,
             )
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
@@ -384,7 +393,15 @@ async def work(
                 get_session=means.get_session,
                 gate_for=limiter.gate,
                 browser=means.browser,
-                inputs=Inputs(api, input_cache, lambda: p2p.peer, traffic, counters.add_downloaded, track=copies.add),
+                inputs=Inputs(
+                    api,
+                    input_cache,
+                    lambda: p2p.peer,
+                    traffic,
+                    counters.add_downloaded,
+                    track=copies.add,
+                    preparations=preparations,
+                ),
                 can_fetch=lambda kind: get_family(means.executors.get(kind)).can_fetch,
             ),
             versions={"swarm": swarm.__version__},

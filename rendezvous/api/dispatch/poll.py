@@ -51,6 +51,7 @@ from swarm.errors import LedgerUnavailable
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
 from swarm.wire import REQUEST_DIGEST_KEY
+from swarm.wire.preparations import INSTALLING
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
@@ -150,6 +151,7 @@ class PollHandler:
             if poll.stats is not None:
                 worker.stats = poll.stats
             worker.record_network(poll)
+            worker.record_preparations(poll)
             worker.boot, worker.poll_n = poll.boot, poll.n
             # A worker whose claim was postponed asks for nothing until the delay has passed.
             worker.takes_unoffered = poll.want > 0 or (worker.takes_unoffered and worker.postponed_at is not None)
@@ -188,9 +190,9 @@ class PollHandler:
         return response
 
     async def _add_ended_jobs(self, poll: PollRequest, response: PollResponse) -> PollResponse:
-        if poll.idle_jobs:
+        if jobs := [*poll.idle_jobs, *(one.job for one in poll.preparations if one.step in INSTALLING)]:
             with contextlib.suppress(LedgerUnavailable):  # the worker asks again
-                ended = await self._ledger.read(lambda reader: reader.list_ended_jobs(poll.idle_jobs), brief=True)
+                ended = await self._ledger.read(lambda reader: reader.list_ended_jobs(jobs), brief=True)
                 return msgspec.structs.replace(response, ended_jobs=tuple(ended))
         return response
 
@@ -264,6 +266,7 @@ class PollHandler:
                 done=verified,
                 failed=tuple(copy_as(FailedItem, failed) for failed in poll.failed),
                 released=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.released),
+                unstarted=_list_unstarted(poll),
                 # The worker still holds tasks that failed verification, so they must not be granted again.
                 held=(
                     *(LeaseRef(entry.task, entry.fence) for entry in poll.held),
@@ -375,6 +378,7 @@ class PollHandler:
             accepts_failure_reports=True,
             accepts_resources=True,
             accepts_idle_jobs=True,
+            accepts_preparations=True,
         )
 
 
@@ -389,6 +393,10 @@ def _remove_arguments(response: PollResponse) -> PollResponse:
 
 def _are_all_completed(outcomes: Sequence[TaskOutcome]) -> bool:
     return all(ended.outcome is Status.COMPLETED for ended in outcomes)
+
+
+def _list_unstarted(poll: PollRequest) -> tuple[TaskId, ...]:
+    return tuple(entry.task for entry in poll.released if entry.is_unstarted)
 
 
 def _is_idle_poll(poll: PollRequest) -> bool:

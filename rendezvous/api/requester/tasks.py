@@ -15,6 +15,7 @@ from rendezvous.api.faults import find_job_faults, find_retries
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.trust import TRUST_HINT
+from rendezvous.api.preparations import describe_preparations, find_preparation, list_preparations
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
 from rendezvous.errors import job_not_found, task_not_found
@@ -24,7 +25,7 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.calls import HeldCores
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
-from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, NOT_TRUSTED, OTHER_SENDERS
+from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.pauses import check_paused, pauses_of
 from swarm.content.calls import CODE_KIND
@@ -210,7 +211,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     return WhyView(
         task=task_id,
         status=view.status,
-        message=message + await _describe_faults(server, view),
+        message=message + _describe_preparations(server, view) + await _describe_faults(server, view),
         live_workers=len(live),
         output=server.live_output.tails.get((task_id, view.assignee), "") if view.status == Status.ACTIVE else "",
         outage=outages[0].code if outages else None,
@@ -236,7 +237,15 @@ def _describe_holder(server: ApiServer, view: TaskView) -> str:
         return f"{message}, which is offline; the task moves when its lease expires"
     if (stall := holder.stall) is not None and not stall.is_planned:
         return f"{message}, which is stalled: {stall.message}; {stall.hint}"
+    if find_preparation(holder, view.job) is not None:
+        return f"the task is assigned to {holder.name}"
     return message
+
+
+def _describe_preparations(server: ApiServer, view: TaskView) -> str:
+    if view.status in TERMINAL:
+        return ""
+    return "".join(f"; {clause}" for clause in describe_preparations(server, view.job))
 
 
 async def _describe_faults(server: ApiServer, view: TaskView) -> str:
@@ -250,6 +259,7 @@ async def _describe_competition(
     server: ApiServer, view: TaskView, refusals: list[tuple[WorkerRef, Refusal | None]]
 ) -> tuple[list[str], list[str]]:
     """Return the clauses that say who holds the cores and what is ahead of a task, if it only waits for its turn."""
+    refusals = [entry for entry in refusals if entry[1] != IS_INSTALLING]
     capable = {ref for ref, refusal in refusals if refusal is None or refusal.code in _BUSY}
     if not capable or not choose_rules(view.kind, view.urls).takes_turns:
         return [], []
@@ -364,6 +374,8 @@ def _find_shortest_block(view: TaskView, refusals: list[Refusal | None]) -> Refu
 
 
 def _summarize_codes(codes: list[str], refusals: list[Refusal | None]) -> str:
+    if IS_INSTALLING in refusals:
+        return "the task is waiting for a worker to become ready"
     if RefusalCode.CONCURRENCY_LIMIT in codes:
         return "the task is waiting for a free slot: the workers that can run it are at their limits"
     for refusal in refusals:
@@ -428,7 +440,8 @@ async def job(server: ApiServer, call: Call) -> JobView | Refusal:
         return view
     stalls = await find_job_stalls(server, view)
     faults = await find_job_faults(server, view.id) + await find_retries(server, view.id)
-    return msgspec.structs.replace(view, stalls=stalls, faults=faults)
+    preparations = () if view.done else list_preparations(server, view.id)
+    return msgspec.structs.replace(view, stalls=stalls, faults=faults, preparations=preparations)
 
 
 async def cost(server: ApiServer, call: Call) -> JobCost | Refusal:

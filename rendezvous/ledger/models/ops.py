@@ -261,6 +261,8 @@ class ProcessPoll(Operation["PollResult"], frozen=True, kw_only=True):
     done: tuple[DoneItem, ...] = ()
     failed: tuple[FailedItem, ...] = ()
     released: tuple[LeaseRef, ...] = ()
+    #: The released calls that have only waited for an installation.
+    unstarted: tuple[TaskId, ...] = ()
     held: tuple[LeaseRef, ...] = ()
     renew: tuple[LeaseRef, ...] = ()
     offers: tuple[TaskId, ...] = ()

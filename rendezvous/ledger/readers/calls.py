@@ -17,6 +17,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from rendezvous.ledger.state.job_queues import DAY_S
+from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from swarm.content.call_text import format_call
 from swarm.content.calls import CODE_KIND, name_function
 from swarm.eth.amounts import compute_wage
@@ -297,10 +298,13 @@ def _measure_wage(rows: Sequence[Any], attempts: Sequence[CallAttempt]) -> int |
 
 
 def _pair_events(row: Any, events: Sequence[Any], now: float) -> Iterator[CallAttempt]:
-    """Yield an attempt for each grant in a task's events, which are those that have a worker."""
+    """Yield an attempt for each grant in a task's events, which are those that have a worker.
+
+    A call that has only waited for an installation was not attempted.
+    """
     call = _format_body(row.body)
     for grant, end in zip(events, [*events[1:], None], strict=False):
-        if grant.move != Transition.GRANT:
+        if grant.move != Transition.GRANT or (end is not None and end.detail == UNSTARTED):
             continue
         worker = WorkerRef(grant.address, grant.instance)
         attempt = CallAttempt(

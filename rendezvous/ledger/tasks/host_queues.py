@@ -117,8 +117,9 @@ class HostQueues:
         self._needs_rows: Final = needs_rows
         #: The number of queues to read per set of requirements, allowing for those that are closed to a claimant.
         self._read_limit: Final = wanted + min(wanted, len(claimants.connected_hosts)) + claimants.max_closed_hosts
+        installing = max(len(one.poll.op.facts.installing) for one in claimants.by_worker.values())
         #: The same for function calls, which need a free process. One more shows whether any other job is waiting.
-        self._call_limit: Final = min(self._read_limit, claimants.count_call_slots() + reserved) + 1
+        self._call_limit: Final = min(self._read_limit, claimants.count_call_slots() + reserved) + installing + 1
         self._limits: Final[dict[int, int]] = {}
         self._heads: Final[dict[int, list[Head]]] = {}
 

@@ -54,6 +54,7 @@ from rendezvous.ledger.tasks.spot_checks import (
     reject_result,
     reset_streaks,
 )
+from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from rendezvous.policy.slow_hosts import SLOW_S
 from swarm._compat.stored_text import MOVED_DETAIL
 from swarm.content.calls import RESULT_KEY
@@ -222,7 +223,9 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
             reason = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
             yield Report(row=row, worker=worker, why=reason, retry_after_s=failed.retry_after_s, is_retry=is_retry)
     for released in op.released:
-        outcome = _handle_release(tx, worker, tasks.get(released.task), released)
+        outcome = _handle_release(
+            tx, worker, tasks.get(released.task), released, is_unstarted=released.task in op.unstarted
+        )
         poll.ended.append(TaskOutcome(task=released.task, fence=released.fence, outcome=outcome))
     interrupted = [
         row
@@ -432,14 +435,16 @@ def _requeue_failed_call(tx: Transaction, worker: WorkerRow, row: TaskRow, item:
     return record_failure(tx, worker, row, item) or check_failure(tx, worker, row, item)
 
 
-def _handle_release(tx: Transaction, worker: WorkerRow, row: TaskRow | None, ref: LeaseRef) -> Status | Refusal:
+def _handle_release(
+    tx: Transaction, worker: WorkerRow, row: TaskRow | None, ref: LeaseRef, *, is_unstarted: bool
+) -> Status | Refusal:
     if row is None:
         return not_found(ref.task)
     resume_for_report(tx, row, worker.n, ref.fence)
     outcome = repeated_release(row, worker.n, ref.fence) or check_lease(row, worker.n, ref.fence, now=tx.now)
     if outcome is not None:
         return outcome
-    release_task(tx, row, Actor.ASSIGNEE)
+    release_task(tx, row, Actor.ASSIGNEE, detail=UNSTARTED if is_unstarted else None)
     return row.status
 
 

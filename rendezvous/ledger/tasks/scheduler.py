@@ -24,6 +24,7 @@ from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
 from rendezvous.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
 from rendezvous.policy.eligibility import (
+    IS_INSTALLING,
     NEEDS_JSON,
     NEEDS_URLS,
     OTHER_SENDERS,
@@ -123,6 +124,8 @@ class ReadyTasks:
         job = self._tx.job_queues.find(row)
         if job is None:
             return None
+        if job.id in poll.op.facts.installing:
+            return IS_INSTALLING
         shares = self._claimants.by_worker[poll.worker.n].shares
         if job.is_full:
             limit = number_of(job.running, "running task")
@@ -240,6 +243,8 @@ class ReadyTasks:
         for number, requirements in eligible:
             heads = calls if requirements.rules.uses_process else others
             heads += self._queues.list_heads(number, requirements)
+        if installing := claimant.poll.op.facts.installing:
+            calls = [head for head in calls if head.job is None or head.job.id not in installing]
         if not calls:
             return others
         shares = claimant.shares
@@ -295,7 +300,7 @@ class ReadyTasks:
     def _is_at_limit(self, claimant: Claimant) -> bool:
         """Return whether limits on this claimant made it leave tasks that another worker could take."""
         worker = claimant.poll.worker.n
-        return bool(self._skipped or self._has_underpaid) or any(
+        return any((self._skipped, self._has_underpaid, claimant.poll.op.facts.installing)) or any(
             _is_full(claimant, requirements)
             or check_requirements(requirements, claimant.poll.op.facts) in (NEEDS_URLS, NEEDS_JSON, OTHER_SENDERS)
             or check_size(requirements.resources, claimant.poll.op.facts.resources)

@@ -27,6 +27,7 @@ __all__: list[str] = []
 _CHECK_INTERVAL_S: Final = 0.2
 #: The methods that the broker intercepts. Their names come from the class, so a renamed one cannot skip the budget.
 _SUBMIT: Final = Client.submit.__name__
+_JOB: Final = Client.job.__name__
 _OPEN_JOB: Final = Client.open_job.__name__
 _AS_COMPLETED: Final = Client.as_completed.__name__
 _JOB_ENDINGS: Final = (Client.close_job.__name__, Client.cancel_job.__name__)
@@ -49,6 +50,9 @@ class Broker:
     def has_login(self, environment: Mapping[str, str]) -> bool:
         self._progress.is_local = self._is_local or not connections.has_login(environment)
         return not self._progress.is_local
+
+    def shows_progress(self) -> bool:
+        return self._progress.is_terminal
 
     def report_calls(self, job: JobId, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:
         self._progress.set_calls(job, finished, total)
@@ -109,6 +113,8 @@ class Broker:
             self._open_jobs[value] = client
         elif method == _SUBMIT:
             self._progress.add_tasks(value.job, len(value.tasks), str(args[0][0].spec.get("function")))
+        elif method == _JOB:  # each pool's watcher calls it regularly
+            self._progress.set_preparations(value.id, value.preparations)
         elif method in _JOB_ENDINGS:
             self._open_jobs.pop(args[0], None)
             self._budget.end_job(client, args[0])

@@ -10,7 +10,7 @@ import contextlib
 import math
 import os
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from swarm.client import Result
@@ -19,6 +19,7 @@ from swarm.formatting.counts import number_of
 from swarm.formatting.durations import format_run_time
 from swarm.formatting.terminal import escape_line
 from swarm.model import JobId, Status
+from swarm.wire.preparations import PreparationView, summarize_preparations
 
 __all__: list[str] = []
 
@@ -56,8 +57,9 @@ class Progress:
         self._peak_calls = 0
         self._processes = math.inf
         self._workers: Final[set[str]] = set()
+        self._preparations: Final[dict[JobId, Sequence[PreparationView]]] = {}
         self._function = ""
-        self._is_terminal: Final = os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"
+        self.is_terminal: Final = os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"
         #: The terminal's height while the line is shown.
         self._rows = 0
 
@@ -78,6 +80,10 @@ class Progress:
         with self._lock:
             self._calls[job] = (finished, total)
 
+    def set_preparations(self, job: JobId, preparations: Sequence[PreparationView]) -> None:
+        with self._lock:
+            self._preparations[job] = preparations
+
     def note_demand(self, job: JobId, unfinished: int, processes: int) -> None:
         with self._lock:
             self._demand[job] = unfinished
@@ -88,19 +94,20 @@ class Progress:
         with self._lock:
             del self._unfinished[job]
             self._demand.pop(job, None)
+            self._preparations.pop(job, None)
 
     def draw(self, *, is_visible: bool) -> None:
         """Show the line while tasks are unfinished, and otherwise give its row back."""
         with self._lock, contextlib.suppress(OSError):
             unfinished = (+self._unfinished).total()
-            columns, rows = os.get_terminal_size(_STDERR) if self._is_terminal and is_visible and unfinished else (0, 0)
+            columns, rows = os.get_terminal_size(_STDERR) if self.is_terminal and is_visible and unfinished else (0, 0)
             text = ""
             if self._rows and rows != self._rows:
                 text += f"{_SAVE}\x1b[r\x1b[{self._rows};1H\x1b[2K{_RESTORE}"
             if rows and rows != self._rows:
                 text += f"{_MAKE_ROOM}{_SAVE}\x1b[1;{rows - 1}r{_RESTORE}"
             if rows:
-                line = f"{self._describe_counts()} · {self._describe_machines()} · {self._function}()"
+                line = f"{self._describe_counts()} · {self._describe_state()} · {self._function}()"
                 text += f"{_SAVE}\x1b[{rows};1H\x1b[2K{line[: columns - 1]}{_RESTORE}"
             self._rows = rows
             os.write(_STDERR, text.encode())
@@ -112,7 +119,7 @@ class Progress:
             return
         if self.is_local is None:
             summary = "Nothing ran on workers, because the program used no pool of processes."
-        elif self._is_terminal and self._workers:
+        elif self.is_terminal and self._workers:
             summary = self.describe_run(work, elapsed_s, is_resumed=is_resumed)
         else:
             return
@@ -145,6 +152,13 @@ class Progress:
         if len(totals) < len(counts):
             return f"{number_of(finished, 'call', grouped=True)} finished"
         return f"{finished:,} of {number_of(sum(totals), 'call', grouped=True)}"
+
+    def _describe_state(self) -> str:
+        preparations = max((self._preparations.get(job, ()) for job in +self._unfinished), key=len, default=())
+        if not preparations or self.is_local:
+            return self._describe_machines()
+        summary = summarize_preparations(preparations)
+        return f"{self._describe_machines()} · {summary}" if self._workers else summary
 
     def _describe_machines(self) -> str:
         if self.is_local:

@@ -20,6 +20,7 @@ import uv
 
 from swarm.content.call_reports import encode_report
 from swarm.executors.base import TaskFailed
+from swarm.executors.tracebacks import mask_text
 from swarm.functions.presence import get_activity
 from swarm.functions.watch import BuildProcess, Watch
 from swarm.model import Reason
@@ -28,6 +29,7 @@ from swarm.process import platform
 from swarm.process.exception_groups import leaf_exceptions
 from swarm.worker.code.downloads import DownloadProxy
 from swarm.worker.inputs.cache import Workspace
+from swarm.worker.preparations import get_progress
 from swarm.worker.settings import MIN_BYTES_PER_S
 from swarm.worker.traffic import Traffic
 
@@ -78,7 +80,9 @@ class Commands:
             TaskDeferred: The monthly traffic cap has been reached.
         """
         timeout = trio.move_on_after(TIMEOUT_S)
-        proxy = DownloadProxy(partial(self._receive, timeout), is_limited=self.traffic is not None)
+        proxy = DownloadProxy(
+            partial(self._receive, timeout), is_limited=self.traffic is not None, on_error=self._report_error
+        )
         try:
             with timeout:
                 async with trio.open_nursery() as nursery:
@@ -100,10 +104,14 @@ class Commands:
         log.info("packages_not_metered", reason=reason)
         return {}
 
+    def _report_error(self, error: str) -> None:
+        get_progress().error = mask_text(error, self.variables)
+
     async def _receive(self, timeout: trio.CancelScope, size_bytes: int) -> None:
         timeout.deadline += size_bytes / MIN_BYTES_PER_S
         self.on_received(size_bytes)
         get_activity().presence.downloaded_bytes += size_bytes
+        get_progress().add_received(size_bytes)
         if self.traffic is not None:
             await self.traffic.receive(size_bytes, prepaid_bytes=0.0)
 

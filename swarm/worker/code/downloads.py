@@ -32,12 +32,20 @@ class DownloadProxy:
     Args:
         receive: Gets the size of each chunk, and returns when more may be read.
         is_limited: The owner limits the traffic.
+        on_error: Gets each failure to connect.
 
     Attributes:
         error: The last failure to connect, which the command can report only as a failure of the proxy.
     """
 
-    def __init__(self, receive: Callable[[int], Awaitable[None]], *, is_limited: bool) -> None:
+    def __init__(
+        self,
+        receive: Callable[[int], Awaitable[None]],
+        *,
+        is_limited: bool,
+        on_error: Callable[[str], None] = lambda _: None,
+    ) -> None:
+        self._on_error: Final = on_error
         self.error = ""
         self._receive: Final = receive
         self._is_limited: Final = is_limited
@@ -99,6 +107,7 @@ class DownloadProxy:
                 server = await trio.open_tcp_stream(host, port)
         except _ERRORS as exc:
             self.error = f"cannot connect to {host}:{port}: {str(exc) or 'timed out'}"
+            self._on_error(self.error)
             raise
         if self._is_limited:
             server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)

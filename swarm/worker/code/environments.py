@@ -37,7 +37,9 @@ from swarm.executors.tracebacks import mask_text
 from swarm.functions.children import MAX_IDLE_S
 from swarm.functions.presence import get_activity
 from swarm.functions.runtime import list_compiled_requirements
+from swarm.model import JobId
 from swarm.process.platform import count_cores
+from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
@@ -47,6 +49,7 @@ from swarm.worker.code.pythons import (
     stamp_runtime,
 )
 from swarm.worker.inputs.cache import InputCache, Workspace
+from swarm.worker.preparations import Preparations, Progress
 
 __all__: list[str] = []
 
@@ -54,6 +57,8 @@ __all__: list[str] = []
 FAILURE_TTL_S: Final = 30.0
 #: A call that has waited this long for a build is released, so that it keeps no core from other jobs.
 MAX_WAIT_S: Final = 10.0
+#: The same once the root knows of the build, because it then grants the call again only afterwards.
+REPORTED_WAIT_S: Final = 3.0
 #: Earlier downloads cannot be evicted during a build, so they go first if they take more than this of the disk limit.
 MAX_DOWNLOADS_SHARE: Final = 0.25
 _MARKER_FILE: Final = "build-id"
@@ -131,12 +136,21 @@ class Plan:
 
 @attrs.define
 class _Build:
-    """A build in progress. It is abandoned if no call asks for it for some minutes."""
+    """A build in progress. It is abandoned if no job needs it for some minutes."""
 
-    scope: trio.CancelScope = attrs.field(factory=trio.CancelScope)
+    progress: Progress
     ended: trio.Event = attrs.field(factory=trio.Event)
     waiters: int = 0
     error: Exception | None = None
+
+    async def wait(self, job: JobId) -> None:
+        """Wait until it has ended, or a call of this job should be released."""
+        with trio.move_on_after(MAX_WAIT_S):
+            while True:
+                with trio.move_on_after(REPORTED_WAIT_S):
+                    await self.ended.wait()
+                if self.ended.is_set() or job in self.progress.reported:
+                    return
 
 
 class Environments:
@@ -148,8 +162,14 @@ class Environments:
     """
 
     def __init__(
-        self, cache: InputCache, commands: Commands, on_missing: Callable[[str], None], start_soon: Callable[..., None]
+        self,
+        cache: InputCache,
+        commands: Commands,
+        on_missing: Callable[[str], None],
+        start_soon: Callable[..., None],
+        preparations: Preparations | None = None,
     ) -> None:
+        self._preparations: Final = preparations or Preparations()
         self._cache: Final = cache
         self._variables: Final = commands.variables
         self._run: Final = commands.run
@@ -203,28 +223,29 @@ class Environments:
         async with self._cache.open_workspace(plan.name) as workspace:
             marker = workspace.path / _MARKER_FILE
             while not marker.exists():
-                await self._wait_for_build(plan.name, functools.partial(self._build, plan))
+                await self._wait_for_build(plan.name, functools.partial(self._build, plan), len(plan.requirements))
             if plan.name not in self._built:
                 runtime = None if plan.python == BASE_PYTHON else workspace.path / "runtime"
                 self._built[plan.name] = Environment(workspace.path / "venv", marker.read_text(), plan.python, runtime)
             yield self._built[plan.name]
 
-    async def _wait_for_build(self, name: str, fill: Callable[[Workspace], Awaitable[None]]) -> None:
+    async def _wait_for_build(self, name: str, fill: Callable[[Workspace], Awaitable[None]], packages: int = 0) -> None:
         """Start to fill a workspace unless that is in progress, and wait until it has ended or was abandoned."""
         if (failure := self._failures.get(name)) is not None:
             raise failure.with_traceback(None)
         if name not in self._builds:
-            self._builds[name] = _Build()
+            self._builds[name] = _Build(Progress(PACKAGES if packages else PYTHON, packages=packages))
             self._start_soon(self._supervise, name, fill)
         build = self._builds[name]
-        build.scope.deadline = trio.current_time() + MAX_IDLE_S
+        job = get_activity().presence.job
+        build.progress.jobs.add(job)
+        build.progress.scope.deadline = trio.current_time() + MAX_IDLE_S
         build.waiters += 1
         try:
-            with trio.move_on_after(MAX_WAIT_S):
-                await build.ended.wait()
+            await build.wait(job)
         except trio.Cancelled:
             if build.waiters == 1:
-                build.scope.cancel()
+                build.progress.scope.cancel()
             raise
         finally:
             build.waiters -= 1
@@ -237,7 +258,11 @@ class Environments:
         build = self._builds[name]
         call = get_activity()
         try:
-            with build.scope, call.presence.run(call.function, is_build=True):
+            with (
+                build.progress.scope,
+                self._preparations.track(build.progress),
+                call.presence.run(call.function, is_build=True),
+            ):
                 async with self._cache.open_workspace(name) as workspace:
                     try:
                         await fill(workspace)

@@ -21,7 +21,7 @@ from swarm.content.layout import LAYOUT_LABEL, read_layout
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.transcripts import NewOutput
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
-from swarm.executors.base import TaskFailed, Tools
+from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children, Needs
 from swarm.functions.executor import FunctionExecutor, load_function
@@ -38,6 +38,7 @@ from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import delete_tree, measure_tree
+from swarm.worker.preparations import Preparations
 from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
@@ -83,6 +84,7 @@ class CodeExecutor(FunctionExecutor):
         self._api: OutputApi | None = None
         self._address: str | None = None
         self._traffic: Traffic | None = None
+        self._preparations = Preparations()
         self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
@@ -96,15 +98,17 @@ class CodeExecutor(FunctionExecutor):
         traffic: Traffic | None,
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
+        preparations: Preparations,
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
         self._address = address
         self._traffic = traffic
+        self._preparations = preparations
         cache.holders = self._children
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
-            cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon
+            cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
@@ -135,10 +139,15 @@ class CodeExecutor(FunctionExecutor):
 
     async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
         code = _get_code(call)
+        self._preparations.unstarted.pop(task.id, None)
         snapshot = None
         if code.snapshot is not None:
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
-        environment = await self._open_environment(call, task, tools, held)
+        try:
+            environment = await self._open_environment(call, task, tools, held)
+        except TaskDeferred:
+            self._preparations.unstarted[task.id] = None
+            raise
         return Needs(
             function=call.function,
             resources=call.resources,

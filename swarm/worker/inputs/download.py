@@ -29,6 +29,7 @@ from swarm.net.backoff import backoff
 from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.root import RootSource
+from swarm.worker.preparations import get_progress
 from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
@@ -149,6 +150,7 @@ class Download:
         self._received_bytes[counter] += len(block)
         self._on_received(len(block))
         get_activity().presence.downloaded_bytes += len(block)
+        get_progress().add_received(len(block))
         if self._traffic is not None:
             await self._traffic.receive(len(block), prepaid_bytes=0.0)
         if not self._file.missing:

@@ -21,11 +21,13 @@ from swarm.model import Cid, JobId
 from swarm.protocol.inputs import PERMIT_TTL_S
 from swarm.storage.blocks import BlockStore
 from swarm.wire import TaskBody
+from swarm.wire.preparations import FILES
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.download import Download, InputPeers
 from swarm.worker.inputs.root import InputApi, RootSource
 from swarm.worker.outbox.storage import Storage
+from swarm.worker.preparations import Preparations, Progress
 from swarm.worker.traffic import Traffic
 
 __all__: list[str] = []
@@ -68,7 +70,9 @@ class Inputs:
         on_received: Callable[[int], object] = lambda _: None,
         *,
         track: Callable[[JobId, list[Cid]], None] = lambda _job, _cids: None,
+        preparations: Preparations | None = None,
     ) -> None:
+        self._preparations = preparations or Preparations()
         self._track = track
         self._on_received = on_received
         self._get_peers = get_peers
@@ -122,4 +126,6 @@ class Inputs:
             for other in self._cache.list_files():
                 await file.copy_from(other)
         if file.missing:
-            await Download(file, source, self._get_peers, self._traffic, self._on_received).run()
+            job = get_activity().presence.job
+            with self._preparations.track(Progress(FILES, {job} if job else set())):
+                await Download(file, source, self._get_peers, self._traffic, self._on_received).run()

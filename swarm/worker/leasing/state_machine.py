@@ -116,6 +116,7 @@ class StateMachine(LeaseTable):
         #: The requests to charge to the sites' rate limits with the next poll, by fence.
         self._charges: Counter[int] = Counter()
         self._poll_soon = False
+        self._update_at = math.inf
         #: The time to poll for tasks whose announcement may have been missed.
         self._catch_up_at = math.inf
         self._announced_at = -math.inf
@@ -195,6 +196,11 @@ class StateMachine(LeaseTable):
         # A rate-limited host has reopened, and its bucket could overflow. The root requests no delay in that case.
         if 2 * self.working < self.slots and not self._claims.is_delayed:
             self._claims.batch_until = -math.inf
+
+    def request_update(self, now: float) -> None:
+        """Poll soon, even without a free slot, and ask for work if there is one."""
+        self._update_at = now
+        self._poll_soon = True
 
     def reconnected(self) -> None:
         """Resend ``hello`` in the next poll, because the root may have lost it."""
@@ -361,6 +367,7 @@ class StateMachine(LeaseTable):
         self._handshake.record_sent(request)
         self._throttle.remove_expired(now)
         self._charges.clear()
+        self._update_at = math.inf
         self._poll_soon, self._catch_up_at = False, math.inf
         if request.stats is not None:
             self._stats_at = now
@@ -422,7 +429,12 @@ class StateMachine(LeaseTable):
             return 0.0
         if batch_wait_s := self.batch_wait_s(now):
             return batch_wait_s
-        due_times = [self._polls.sent_at + HEARTBEAT_S, self._reports.next_due_at, self._next_renewal_at]
+        due_times = [
+            self._polls.sent_at + HEARTBEAT_S,
+            self._reports.next_due_at,
+            self._next_renewal_at,
+            self._update_at,
+        ]
         due_times.append(self.demand.calls_outdated_at)  # the root pushes calls up to the last limit
         throttled_until = self._throttle.expires_at
         if self._tasks_to_request(now):

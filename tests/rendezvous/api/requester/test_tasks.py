@@ -214,6 +214,19 @@ async def test_only_tasks_that_were_never_granted_are_taken_back(tmp_path: Path,
         assert statuses == ["active", "pending", "cancelled", "pending"]
 
 
+async def test_a_released_task_is_taken_back_only_if_no_attempt_has_started(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        carol = await api.requester("carol")
+        alice = await api.worker("alice")
+        tasks = await api.submit(carol, 2)
+        for started in (tasks[0], None):
+            leases = [(one["task"]["id"], one["fence"]) for one in (await alice.poll(free=2, want=2))["grants"]]
+            assert len(leases) == 2
+            await alice.poll(released=[{"task": id_, "fence": n, "is_unstarted": id_ != started} for id_, n in leases])
+
+        assert (await carol.post("/v1/cancellations/unstarted", {"tasks": tasks})).data == {"tasks": [tasks[1]]}
+
+
 async def test_second_cancel_returns_wrong_status(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")

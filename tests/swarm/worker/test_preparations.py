@@ -1,0 +1,64 @@
+"""A worker reports its installations only to a root that understands them, and keeps them while a job needs them."""
+
+import trio
+
+from swarm.functions.children import MAX_IDLE_S
+from swarm.model import RefusalCode
+from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, Released
+from swarm.wire import ErrorBody
+from swarm.wire.preparations import FILES, PACKAGES, PreparationView, summarize_preparations
+from swarm.worker.preparations import GRACE_S, MIN_AGE_S, PreparationReporter, Preparations, Progress
+
+REQUEST = PollRequest(boot="boot-one", n=1, free=1, released=(Released("task", 1),))
+
+
+class Root:
+    def __init__(self):
+        self.is_old = False
+        self.ended_jobs = ()
+        self.received = []
+
+    async def poll(self, request):
+        self.received.append(request)
+        if self.is_old and request != REQUEST:
+            return PollRejected(n=request.n, error=ErrorBody(code=RefusalCode.BAD_REQUEST, message="unknown field"))
+        return PollResponse(n=request.n, accepts_preparations=not self.is_old, ended_jobs=self.ended_jobs)
+
+
+async def test_reports_follow_a_downgrade_of_the_root(autojump_clock):
+    root = Root()
+    preparations = Preparations()
+    preparations.unstarted["task"] = None
+    reporter = PreparationReporter(root, preparations)
+    with preparations.track(Progress(PACKAGES, {"job"})):
+        await trio.sleep(MIN_AGE_S)
+        for root.is_old in (False, False, True, True):
+            assert isinstance(await reporter.poll(REQUEST), PollResponse)
+    assert [request == REQUEST for request in root.received] == [True, False, False, True, True]
+    assert root.received[1].released[0].is_unstarted
+    assert [one.job for one in root.received[1].preparations] == ["job"]
+
+
+async def test_a_build_lasts_until_shortly_after_its_job(autojump_clock):
+    root = Root()
+    preparations = Preparations()
+    reporter = PreparationReporter(root, preparations)
+    progress = Progress(PACKAGES, {"job"})
+    await reporter.poll(REQUEST)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reporter.run, lambda: nursery.start_soon(reporter.poll, REQUEST))
+        with progress.scope, preparations.track(progress):
+            await trio.sleep(2 * MAX_IDLE_S)
+            root.ended_jobs = ("job",)
+            await trio.sleep(2 * GRACE_S)
+        nursery.cancel_scope.cancel()
+    assert root.ended_jobs
+    assert progress.scope.cancelled_caught
+    assert root.received[-1].preparations == ()
+
+
+def test_descriptions_have_the_earliest_step_and_no_control_characters():
+    views = [PreparationView(worker=name, step=PACKAGES, packages=1, received_bytes=17_000_000) for name in "ab"]
+    views.append(PreparationView(worker="c", step=FILES, received_bytes=1))
+    assert summarize_preparations(views) == "installing 1 package on 2 machines (34 MB)"
+    assert PreparationView(worker="d", step="\x1b[2J", error="\x1b[2J\nDone").describe().isprintable()
