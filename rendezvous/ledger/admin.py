@@ -35,6 +35,7 @@ from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task, s
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.spot_checks import discard_held_results
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
+from rendezvous.ledger.tasks.unstarted import StartCheck
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
 from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
@@ -324,8 +325,13 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
     A worker that holds one is notified in its next poll, and its result is rejected. For a funded task, however, a
     result that was already in flight is still accepted (see ``tasks.report``).
     """
+    starts = StartCheck(tx) if op.only_unstarted else None
 
     def handle(row: TaskRow) -> Status | Refusal:
+        if starts is not None and starts.may_have_started(row):
+            return Refusal(RefusalCode.WRONG_STATUS, "a worker may have started the task")
+        if op.only_unstarted and row.status is Status.CANCELLED:  # the first response may have been lost
+            return row.status
         if row.status in TERMINAL:
             return _wrong_status(row, "cancelled")
         if row.status is not Status.ACTIVE or row.reward_wei == "0":

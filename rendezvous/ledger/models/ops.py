@@ -261,6 +261,8 @@ class ProcessPoll(Operation["PollResult"], frozen=True, kw_only=True):
     done: tuple[DoneItem, ...] = ()
     failed: tuple[FailedItem, ...] = ()
     released: tuple[LeaseRef, ...] = ()
+    #: The released calls that have only waited for an installation.
+    unstarted: tuple[TaskId, ...] = ()
     held: tuple[LeaseRef, ...] = ()
     renew: tuple[LeaseRef, ...] = ()
     offers: tuple[TaskId, ...] = ()
@@ -403,6 +405,8 @@ class Cancel(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):
     job: JobId | None = None
     #: Jobs are processed in batches. This is the last task of the previous batch.
     after: TaskId | None = None
+    #: Reject tasks that a worker may have started, and accept those that were cancelled before any did.
+    only_unstarted: bool = False
 
 
 class Replay(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):
