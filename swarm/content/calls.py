@@ -90,6 +90,9 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     hash_seed: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
     #: The shared files (``swarm.content.file_archive``). The task must also require ``LAYOUT_LABEL``.
     snapshot: ContentRef | None = None
+    #: A random value that only successive jobs of one program share. A worker may give this job the sandboxes of those
+    #: before it, with new processes (``swarm.functions.renewal``). Workers before 0.5.0 ignore it.
+    reuse_key: Annotated[str, msgspec.Meta(max_length=64)] | None = None
 
 
 class ArgumentPart(msgspec.Struct, frozen=True, omit_defaults=True):

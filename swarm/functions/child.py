@@ -38,6 +38,7 @@ from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Requ
 from swarm.functions.modules import import_definitions, import_function
 from swarm.functions.observer import Observer
 from swarm.functions.paths import check_path, is_signed
+from swarm.functions.renewal import RENEWABLE_VARIABLE, fork_for_each_job
 from swarm.functions.stamps import ImportObserver
 from swarm.functions.state import stamp_globals
 from swarm.process.frames import encode_frame, read_frame
@@ -66,18 +67,26 @@ def main(lifeline: int, stop: int, path: list[str], argv: list[str]) -> None:
     connection = socket.socket(fileno=os.dup(0))
     with open(os.devnull, "rb") as null:
         os.dup2(null.fileno(), 0)
+    is_renewable = os.environ.pop(RENEWABLE_VARIABLE, None) is not None
     if stop == NO_DESCRIPTOR:
-        lower_priority(NICENESS)
+        lower_priority(NICENESS, retries=not is_renewable)  # a process with threads must not fork
         sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")  # type: ignore[union-attr]
     else:
         sys.path[:] = path
         sys.argv = argv
     if LOG_VARIABLE in os.environ:
         _flushers.append(line_buffer_c_stdout())
-    serve(connection, lifeline, stop)
+    serve(connection, lifeline, stop, is_renewable=is_renewable)
 
 
-def serve(connection: socket.socket, lifeline: int, stop: int, initializer: Callable[[], object] | None = None) -> None:
+def serve(
+    connection: socket.socket,
+    lifeline: int,
+    stop: int,
+    initializer: Callable[[], object] | None = None,
+    *,
+    is_renewable: bool = False,
+) -> None:
     """Serve calls until the worker or the pool has finished with this process.
 
     Args:
@@ -85,6 +94,7 @@ def serve(connection: socket.socket, lifeline: int, stop: int, initializer: Call
         lifeline: The read end of a pipe. When the worker closes the other end, this process's group is killed.
         stop: A descriptor that becomes readable when a local pool closes, or ``NO_DESCRIPTOR`` on any other worker.
         initializer: Called first.
+        is_renewable: Once this process has entered its bundle, it forks for each job (``swarm.functions.renewal``).
     """
     kill_group_on_close(lifeline)
     set_process_name("swarm-task")
@@ -101,7 +111,11 @@ def serve(connection: socket.socket, lifeline: int, stop: int, initializer: Call
     while stop not in dict(poller.poll()) and (frame := read_frame(stream)) is not None:
         message = _MESSAGES.decode(frame[0])
         if isinstance(message, Setup):
-            _send(connection, runner.add_stamps(runner.load(message)))
+            imported = runner.load(message)
+            if is_renewable and message.bundle_path is not None:
+                is_renewable = False
+                fork_for_each_job(connection.fileno(), get_view(), functools.partial(lower_priority, NICENESS))
+            _send(connection, runner.add_stamps(msgspec.structs.replace(imported, pid=os.getpid())))
         else:
             response, record = runner.run(message, frame[1])
             _send(connection, runner.add_stamps(runner.add_environment(response, message)), record)
@@ -176,7 +190,7 @@ class _Runner:
         scripts = {
             one.module: get_globals(found[f"{one.module}.{one.name}"]) for one in setup.locations if one.is_script
         }
-        return Imported(functions, pid=os.getpid(), stamps=stamp_globals(setup.globals, scripts))
+        return Imported(functions, stamps=stamp_globals(setup.globals, scripts))
 
     def run(self, request: Request, body: bytes) -> tuple[Response, bytes]:
         """Return the response to a call, and the record of its result."""

@@ -25,7 +25,6 @@ from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.resources import Machine, Reservations, describe_machine
 from swarm.functions.watch import Limits, Watch
 from swarm.model import JobId, Reason
-from swarm.process.platform import read_resident_bytes
 from swarm.process.settings import ENVIRONMENT_PREFIX
 from swarm.wire import TaskBody
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
@@ -36,6 +35,8 @@ __all__: list[str] = []
 MAX_WAIT_S: Final = 2.0
 #: A child that has run calls is stopped after this long without one.
 MAX_IDLE_S: Final = 300.0
+#: A child that its program's next job could take over stays for this long, even if its own job has ended.
+REUSE_WAIT_S: Final = 5.0
 #: While memory allows, there may be this many more children than cores. Each takes some file descriptors.
 MAX_SPARE_CHILDREN: Final = 32
 #: A child is replaced once its memory has doubled since it first ran its functions, and has grown by at least this.
@@ -63,6 +64,7 @@ class Needs:
             releases a call that waits long.
         rank: Among the calls that wait, those with a lower rank go first.
         start_guest: Starts a child for sent code, given its variables. Such a child runs no other calls.
+        reuse_key: An idle child of another owner may be renewed for this call, if it was started with the same key.
     """
 
     function: str
@@ -72,6 +74,7 @@ class Needs:
     is_managed: bool = True
     rank: int | None = None
     start_guest: Callable[[Mapping[str, str]], Awaitable[ChildProcess]] | None = None
+    reuse_key: str | None = None
 
 
 @attrs.define(eq=False)
@@ -81,6 +84,7 @@ class _Child:
     process: ChildProcess
     resources: Resources | None = None
     gpus: tuple[str, ...] = ()
+    reuse_key: str | None = None
     functions: set[str] = attrs.field(factory=set)
     #: Its memory after the first call of the last function that was new to it.
     baseline_bytes: int = 0
@@ -177,9 +181,12 @@ class Children:
         return [child.process for child in self._idle if job in (None, child.job)]
 
     def list_idle_jobs(self) -> list[JobId]:
-        """Return the jobs with sent code that have idle children here, and no calls."""
+        """Return the jobs with sent code that have no calls here, and idle children that should end with them."""
         owners = {child.job for child in self._idle}
-        return [job for job, one in self.jobs.items() if job in owners and one.has_code and not one.activities]
+        reusable = {child.job for child in self._idle if child.reuse_key is not None}
+        now = trio.current_time()
+        idle = (one for one in self.jobs.values() if one.job in owners and one.has_code and not one.activities)
+        return [one.job for one in idle if one.job not in reusable or one.active_at + REUSE_WAIT_S <= now]
 
     def list_busy(self) -> dict[ChildProcess, Activity]:
         return {one.process: one for presence in self.jobs.values() for one in presence.activities if one.process}
@@ -212,7 +219,7 @@ class Children:
         activity.resources = resources
         activity.reserved_at = trio.current_time()
         try:
-            child = await self._take_idle(needs) or await self._start_another(needs)
+            child = await self._take_idle(needs) or await self._renew_idle(needs) or await self._start_another(needs)
             activity.process = child.process
             child.job = None if needs.owner is None else activity.presence.job
             try:
@@ -237,6 +244,24 @@ class Children:
                 return child
             await self._evict(child)  # it died between calls, so no call is to blame
         return None
+
+    async def _renew_idle(self, needs: Needs) -> _Child | None:
+        """Take over a child of an earlier job of the same program."""
+
+        def is_renewable(child: _Child) -> bool:
+            return child.reuse_key == needs.reuse_key and child.resources == needs.resources
+
+        if needs.reuse_key is None or (child := next(filter(is_renewable, reversed(self._idle)), None)) is None:
+            return None
+        self._idle.remove(child)
+        get_activity().process = child.process
+        is_renewed = False
+        try:
+            is_renewed = await child.process.renew()
+        finally:
+            if not is_renewed:
+                await self._stop(child)
+        return _Child(child.process, child.resources, child.gpus, child.reuse_key) if is_renewed else None
 
     async def _take_back(self, child: _Child, needs: Needs) -> None:
         child.process.calls_left -= 1
@@ -281,7 +306,7 @@ class Children:
         variables = self._machine.build_variables(needs.resources, gpus) if needs.is_managed else {}
         self._used_gpus.update(gpus)
         try:
-            return _Child(await self._start_process(needs, variables), needs.resources, gpus)
+            return _Child(await self._start_process(needs, variables), needs.resources, gpus, needs.reuse_key)
         except BaseException:
             self._used_gpus.difference_update(gpus)
             raise
@@ -324,7 +349,7 @@ def _has_grown(child: _Child, function: str) -> bool:
     if function in child.functions and now - child.measured_at < _MEASURE_INTERVAL_S:
         return False
     child.measured_at = now
-    size_bytes = read_resident_bytes(child.process.pid) or 0
+    size_bytes = child.process.measure_memory()
     if function not in child.functions:
         child.functions.add(function)
         child.baseline_bytes = size_bytes
@@ -343,6 +368,11 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
         ChildDied: It ended the process.
     """
     await child.send(setup)
+    return await receive_functions(child)
+
+
+async def receive_functions(child: ChildProcess) -> tuple[Offered, ...]:
+    """Wait for the second half of ``import_functions``."""
     if not await child.wait_for_output(child.max_import_s):
         child.kill_reason = f"its imports took more than {child.max_import_s:g} s"
         raise ChildDied
@@ -351,7 +381,7 @@ async def import_functions(child: ChildProcess, setup: Setup) -> tuple[Offered, 
     child.environment = imported.environment
     if imported.error is not None:
         raise ConfigurationError(imported.error, hint=imported.hint or None)
-    child.pid = child.pid or imported.pid
+    child.pid = imported.pid
     child.stamps |= imported.stamps
     child.versions |= {function.name: function.version for function in imported.functions}
     return imported.functions

@@ -22,6 +22,7 @@ from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Capture, write_to_log
 from swarm.process.frames import LENGTHS, encode_frame
+from swarm.process.platform import read_resident_bytes
 
 __all__: list[str] = []
 
@@ -46,7 +47,7 @@ class ChildProcess:
         versions: The version of each function that it has imported.
         owner: The pool that has started or initialised it, if any. It runs no other pool's calls.
         calls_left: The number of calls after which it is replaced.
-        pid: Its process ID, once it has imported a function.
+        pid: Its process ID as it sees that, once it has imported a function.
         launched_pid: The ID of the process that the launcher has started, which may be an ancestor of that one.
         kill_reason: The limit that it was killed for, if any.
         stamps: The stamps that it has reported, and that have not been checked yet.
@@ -127,6 +128,14 @@ class ChildProcess:
 
     async def finish_call(self, response: Response, tools: Tools) -> None:
         """Store a call's changes to the shared files, before another call can replace them."""
+
+    async def renew(self) -> bool:
+        """Discard all that calls have done, and return whether that has worked. If not, the process must be closed."""
+        return False
+
+    def measure_memory(self) -> int:
+        """Return the memory of the process that runs the calls."""
+        return read_resident_bytes(self.pid) or 0
 
     def measure_scratch(self) -> int:
         """Return the memory that its temporary files take."""

@@ -33,7 +33,7 @@ class UnsharedFiles:
         self._layout: Final = layout
         self._upper: Final = upper
         self._temporary: Final = os.environ["TMPDIR"]
-        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *_list_mount_points()}
+        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *list_mount_points()}
         self._stamps: Final[dict[str, tuple[int, ...]]] = {}
         self._outputs: Final[set[str]] = set()
         self.discard_changes()
@@ -131,6 +131,6 @@ def _list_scratch_variables() -> Iterator[str]:
                 yield os.path.abspath(os.fsdecode(value))
 
 
-def _list_mount_points() -> Iterator[str]:
+def list_mount_points() -> Iterator[str]:
     for line in Path("/proc/self/mounts").read_bytes().splitlines():
         yield os.fsdecode(line.split()[1].replace(rb"\040", b" "))

@@ -69,11 +69,13 @@ class View:
 
     Attributes:
         is_importing: The program's modules are being imported.
+        on_first_import: Called once, when those have been imported, and before any call.
     """
 
     def __init__(self, layout: Layout) -> None:
         self.layout: Final = layout
         self.is_importing = False
+        self.on_first_import: Callable[[], None] | None = None
         #: The directory below which everything appears that this process writes.
         self._upper: Final = UPPER_LAYER if os.path.isdir(UPPER_LAYER) else ""
         self._temporary: Final = os.environ["TMPDIR"]
@@ -117,6 +119,7 @@ class View:
         self.is_importing = True
         self._unshared.note_outputs()
         self._is_program_running = True
+        on_imported, self.on_first_import = self.on_first_import, None
         try:
             yield
         finally:
@@ -124,6 +127,8 @@ class View:
             self.is_importing = False
             self._restore(self._find_touched())
             self._unshared.discard_changes()
+        if on_imported is not None:
+            on_imported()
 
     def report_unshared(self) -> list[str]:
         """Name the new outputs outside the shared paths in the changes, and return a few of them for a warning."""

@@ -121,7 +121,9 @@ def supports_fork() -> bool:
 
 def is_fork_safe() -> bool:
     """Return whether this process has no other thread, not even in a C library."""
-    return supports_fork() and len(list(Path("/proc/self/task").glob("*"))) == 1
+    with contextlib.suppress(OSError):  # /proc is not mounted
+        return supports_fork() and len(os.listdir("/proc/self/task")) == 1
+    return False
 
 
 def is_executable_memory_denied() -> bool:
@@ -135,23 +137,26 @@ def is_executable_memory_denied() -> bool:
     return False
 
 
-def read_resident_bytes(pid: int) -> int | None:
-    """Return the memory that a process holds, or None if the system does not report it."""
+def read_resident_bytes(pid: int, root: str = "") -> int | None:
+    """Return the memory that a process holds, or None if the system does not report it.
+
+    If the process ID is that in a sandbox, ``root`` leads to the sandbox's root directory.
+    """
     if _IS_LINUX:
         with contextlib.suppress(OSError):  # /proc is not mounted
-            return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+            return int(Path(f"{root}/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None
 
 
-def lower_priority(niceness: int) -> None:
+def lower_priority(niceness: int, *, retries: bool = True) -> None:
     """Raise the niceness of this process, which must have its own session, and of its future descendants.
 
     Linux can share the CPU equally among sessions (see "The autogroup feature" in sched(7)). A process's niceness then
-    counts only within its session, so the session gets it too.
+    counts only within its session, so the session gets it too. If Linux defers that, a thread retries it.
     """
     niceness = max(niceness, os.getpriority(os.PRIO_PROCESS, 0))
     os.setpriority(os.PRIO_PROCESS, 0, niceness)
-    if _IS_LINUX and not _set_session_niceness(niceness):
+    if _IS_LINUX and not _set_session_niceness(niceness) and retries:
         threading.Thread(target=_retry_session_niceness, args=(niceness,), name="autogroup", daemon=True).start()
 
 
@@ -159,7 +164,8 @@ def _set_session_niceness(niceness: int) -> bool:
     """Return False if it must be tried again."""
     try:
         with open("/proc/self/autogroup", "r+b", buffering=0) as file:
-            os.write(file.fileno(), b"%d" % niceness)
+            if not file.read().endswith(b" nice %d\n" % niceness):
+                os.write(file.fileno(), b"%d" % niceness)
     except OSError as exc:  # the kernel may lack the feature
         return not isinstance(exc, BlockingIOError)
     return True

@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
@@ -28,6 +28,7 @@ from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.witness import run_witnessed
 from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.lanes.reuse import derive_reuse_key, hold_token
 from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.lanes.stragglers import Stragglers
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
@@ -52,6 +53,9 @@ from swarm.privacy.variables import Variables, list_variables
 from swarm.process.platform import count_cores
 from swarm.wire import MAX_REQUIRED_LABELS
 from swarm.wire.workers import KindSupport
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 __all__: list[str] = []
 
@@ -110,6 +114,11 @@ class OtherMachines(SharedSwarm):
         self._modules: Final[set[str]] = set()
         self._code: tuple[Project, Bundle] | None = None
         self._relay: OutputRelay | None = None
+        self._token: bytes | None = None
+
+    def connect(self, resources: contextlib.ExitStack) -> Client:
+        self._token = resources.enter_context(hold_token())
+        return super().connect(resources)
 
     def stop_processes(self, *, is_graceful: bool) -> None:
         self.on_stop(is_graceful=is_graceful)
@@ -232,6 +241,7 @@ class OtherMachines(SharedSwarm):
                 needs_python=True,
                 hash_seed=self.hash_seed,
                 snapshot=snapshot,
+                reuse_key=None if self._token is None else derive_reuse_key(self._token, self.variables),
             ),
             labels=self._labels,
             layout=self.layout,

@@ -27,6 +27,7 @@ from swarm.functions.children import Children, Needs
 from swarm.functions.executor import FunctionExecutor, load_function
 from swarm.functions.guest import CODE_DIRECTORY
 from swarm.functions.process import ChildDied, ChildProcess
+from swarm.functions.renewal import KEEPER_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
@@ -51,7 +52,7 @@ log = structlog.get_logger()
 
 
 class CodeExecutor(FunctionExecutor):
-    """The executor for any function of a bundle. Each child runs one bundle for one job.
+    """The executor for any function of a bundle. Each child runs one bundle for one job at a time.
 
     Args:
         sandbox: None if the owner has waived it.
@@ -83,7 +84,8 @@ class CodeExecutor(FunctionExecutor):
         self._api: OutputApi | None = None
         self._address: str | None = None
         self._traffic: Traffic | None = None
-        self._plans: Final[LRUCache[tuple[JobId, Cid, str | None], Plan]] = LRUCache(100)
+        self._plans: Final[LRUCache[tuple[str | None, str, Cid, str | None], Plan]] = LRUCache(100)
+        self._logged: Final[LRUCache[tuple[JobId, Cid], None]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
     def start(
@@ -139,18 +141,27 @@ class CodeExecutor(FunctionExecutor):
         if code.snapshot is not None:
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
         environment = await self._open_environment(call, task, tools, held)
+        setup = f"{code.bundle.cid} {snapshot} {environment.build_id} {call.relays_output}"
+        reuse_key = None
+        if self._is_renewable(code):
+            reuse_key = repr((task.code_sender, code.reuse_key, code.hash_seed, call.entry, setup))
         return Needs(
             function=call.function,
             resources=call.resources,
-            owner=f"{task.job} {code.bundle.cid} {snapshot} {environment.build_id} {call.relays_output}",
+            owner=f"{task.job} {setup}",
             start_guest=partial(self._start_child, call, environment, snapshot, tools),
+            reuse_key=reuse_key,
         )
+
+    def _is_renewable(self, code: SentCode) -> bool:
+        """Return whether a later job may take over a child. Only a sandbox confines what calls can leave behind."""
+        return code.reuse_key is not None and self._sandbox is not None
 
     async def _open_environment(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Environment:
         """Open a call's environment. Unless the task requires the caller's Python, the worker's own may replace it."""
         assert self._environments is not None  # noqa: S101 -- the worker has started
         code = _get_code(call)
-        key = (task.job, code.bundle.cid, code.python)
+        key = (task.code_sender, code.reuse_key or task.job, code.bundle.cid, code.python)
         if (plan := self._plans.get(key)) is None:
             try:
                 python = await self._environments.find_python(code.python or OWN_PYTHON)
@@ -158,16 +169,16 @@ class CodeExecutor(FunctionExecutor):
                 if code.needs_python:
                     raise
                 python = None
-            plan = await _read_plan(code.bundle, python or BASE_PYTHON, tools)
-            if key not in self._plans:  # the job's first calls arrive together
-                log.info(
-                    "code_accepted",
-                    requester=task.code_sender,
-                    function=call.function,
-                    job=task.job,
-                    version=code.bundle.cid,
-                )
-            self._plans[key] = plan
+            plan = self._plans[key] = await _read_plan(code.bundle, python or BASE_PYTHON, tools)
+        if (task.job, code.bundle.cid) not in self._logged:
+            self._logged[task.job, code.bundle.cid] = None
+            log.info(
+                "code_accepted",
+                requester=task.code_sender,
+                function=call.function,
+                job=task.job,
+                version=code.bundle.cid,
+            )
         if code.needs_python and not plan.python.version.startswith(f"{code.python}."):
             raise TaskFailed(Reason.WORKER_DECLINED, f"this worker cannot get Python {code.python}", retryable=True)
         try:
@@ -186,6 +197,8 @@ class CodeExecutor(FunctionExecutor):
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
         if (seed := _get_code(call).hash_seed) is not None:
             variables = {**variables, "PYTHONHASHSEED": str(seed)}
+        if self._is_renewable(_get_code(call)):
+            variables = {**variables, **KEEPER_VARIABLES}
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             layout = await trio.to_thread.run_sync(read_layout, tree)
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)

@@ -25,15 +25,18 @@ import trio
 
 from swarm.content.calls import SentCode
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, SNAPSHOT_LAYER, Layout
+from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
-from swarm.functions.children import import_functions
+from swarm.functions.children import import_functions, receive_functions
 from swarm.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
 from swarm.functions.interpreter import Interpreter
 from swarm.functions.launchers import launch_own
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
+from swarm.functions.renewal import RENEW_SIGNAL, SIGNAL_BASE
 from swarm.model import Reason
+from swarm.process.platform import read_resident_bytes
 from swarm.worker.code.environments import Environment
 from swarm.worker.code.pythons import list_runtime
 from swarm.worker.code.relay import RelayCapture
@@ -59,12 +62,12 @@ MAX_FRAME_BYTES: Final = 256_000_000
 MAX_IMPORT_S: Final = 600.0
 #: The time allowed for a message that has begun.
 TRANSFER_TIMEOUT_S: Final = 60.0
+#: The time in which a sandbox must be ready for another job. That may include importing some large packages.
+RENEWAL_TIMEOUT_S: Final = 60.0
 #: Before this version, Linux applies a limit on processes to all of the owner's programs together.
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
-#: A shell, and bubblewrap, add the number of a fatal signal to this.
-_SIGNAL_BASE: Final = 128
 
 
 class GuestProcess(ChildProcess):
@@ -182,6 +185,8 @@ class SandboxedProcess(GuestProcess):
         self._counted_at = 0.0
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
+        #: The process with which the sandbox has started.
+        self._python: psutil.Process | None = None
         super().__init__(directory, environment, variables, capture)
 
     def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
@@ -193,16 +198,32 @@ class SandboxedProcess(GuestProcess):
     async def start(self) -> None:
         await super().start()
         try:
-            init = psutil.Process(self.launched_pid).children()[0]
+            chain = psutil.Process(self.launched_pid).children(recursive=True)
             if self._layers is not None and self._sandbox.has_overlay:  # that has its own namespace
-                init = init.children()[0]
-            python = init.children()[0]
-            self.pid = python.pid
+                del chain[0]
+            init = chain[0]
+            self._python = chain[1]
             self._root = os.open(f"/proc/{init.pid}/root", os.O_PATH | os.O_DIRECTORY)
             if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) >= _LINUX_WITH_OWN_COUNTS:
-                python.rlimit(psutil.RLIMIT_NPROC, (MAX_PROCESSES, MAX_PROCESSES))
+                self._python.rlimit(psutil.RLIMIT_NPROC, (MAX_PROCESSES, MAX_PROCESSES))
         except (psutil.Error, IndexError, OSError) as exc:
             raise ChildDied from exc
+
+    async def renew(self) -> bool:
+        if self._python is None or not self.is_running or self.has_output:
+            return False
+        self.output.send_tail = None
+        if self.capture is not None:
+            self.capture.relay = None
+        with (
+            contextlib.suppress(psutil.Error, ChildDied, ConfigurationError, msgspec.DecodeError),
+            trio.move_on_after(RENEWAL_TIMEOUT_S),
+        ):
+            self._python.send_signal(RENEW_SIGNAL)
+            await receive_functions(self)
+            self.take_output()  # the earlier job has printed it
+            return True
+        return False
 
     async def send(self, message: Setup | Request, body: bytes = b"") -> None:
         with trio.move_on_after(TRANSFER_TIMEOUT_S):
@@ -222,6 +243,9 @@ class SandboxedProcess(GuestProcess):
         if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
             with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
                 await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
+
+    def measure_memory(self) -> int:
+        return read_resident_bytes(self.pid, f"/proc/self/fd/{self._root}") or 0
 
     def measure_scratch(self) -> int:
         if self._root is None:
@@ -277,8 +301,8 @@ class SandboxedProcess(GuestProcess):
 
     def _clean_up(self, is_graceful: bool) -> None:
         super()._clean_up(is_graceful)
-        if self._exit_code is not None and self._exit_code - _SIGNAL_BASE in signal.valid_signals():
-            self._exit_code = _SIGNAL_BASE - self._exit_code
+        if self._exit_code is not None and self._exit_code - SIGNAL_BASE in signal.valid_signals():
+            self._exit_code = SIGNAL_BASE - self._exit_code
 
 
 def _count_threads(process: str) -> int:

@@ -209,7 +209,7 @@ class RelayCapture:
             self.relay.transcript.add(Channel.STDOUT, stdout)
             self.relay.transcript.add(Channel.STDERR, stderr)
             self.relay.transcript.add(Channel.LOG, records)
-        if records:
+        if records and self.relay is not None:
             with contextlib.suppress(OSError):  # the child has ended
                 os.write(self._descriptors[Channel.LOG], bytes(records.count(b"\n")))
 

@@ -1,0 +1,160 @@
+"""A program's pools take over the sandboxes of its earlier pools, and still start afresh."""
+
+import json
+import textwrap
+
+import psutil
+import pytest
+
+from tests.acceptance.harness import Scene, until
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import list_files, write_files
+
+pytestmark = pytest.mark.xdist_group("successive_pools")  # so that the swarm is started only once
+
+PREAMBLE = """
+import json, multiprocessing, os, sys
+
+def name_sandbox():
+    return os.readlink("/proc/self/ns/pid") + open("/proc/1/stat").read().split()[21]
+
+def run_alone(function, *args):
+    with multiprocessing.Pool(1) as pool:
+        return pool.apply(function, args)
+"""
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("successive_pools")) as scene:
+        yield Caller(Lab(scene))
+
+
+def run(caller, source, *options, **variables):
+    """Run a program, and return the JSON that it prints."""
+    done = caller.run(SWARM, "python", *options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_a_new_pool_sees_nothing_of_an_earlier_one_in_the_same_sandbox(caller):
+    done = caller.run(SWARM, "python", "successive.py")
+    pools = list(map(json.loads, done.stdout.splitlines()))
+    assert len({found.pop("sandbox") for found in pools}) == 1, done.stderr
+    fresh = {"library": False, "directory": "caller", "threads": [], "sleeps": 0, "files": [], "signals": []}
+    assert pools == [{"calls": [n], "level": n, "variables": [f"POOL_{n}"], **fresh} for n in (1, 2, 3)]
+
+
+def test_open_pools_keep_their_own_processes(caller):
+    source = """
+    CALLS = []
+    def count():
+        CALLS.append(None)
+        return len(CALLS)
+    with multiprocessing.Pool(1) as first, multiprocessing.Pool(1) as second:
+        print([pool.apply(count) for pool in (first, second, first, second)])
+    """
+    assert run(caller, source) == [1, 1, 2, 2]
+
+
+def test_runs_of_a_program_share_no_sandbox(caller):
+    source = "print(json.dumps([run_alone(name_sandbox) for _ in range(2)]))"
+    first, second = (run(caller, source, PYTHONHASHSEED="1") for _ in range(2))
+    assert first[0] == first[1] != second[0] == second[1]
+
+
+def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
+    source = """
+    def run_as(key):
+        os.environ["SWARM_KEY"] = key
+        return run_alone(name_sandbox)
+    print(json.dumps([run_as(key) for key in sys.stdin.read().split()]))
+    """
+    keys = [caller.lab.keys[name] for name in ("alice", "bob", "alice")]
+    process = caller.start(SWARM, "python", "-c", PREAMBLE + textwrap.dedent(source))
+    output, errors = process.communicate(" ".join(keys))
+    alice, bob, alice_again = json.loads(output or pytest.fail(errors))
+    assert alice == alice_again != bob
+    jobs = [next(iter(caller.lab.connect(name).jobs())) for name in ("alice", "bob")]
+    tasks = [next(iter(caller.lab.connect(job.owner).tasks(job=job.id))) for job in jobs]
+    assert tasks[0].spec["code"] == tasks[1].spec["code"]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "open('data/input.txt', 'w').write('changed')",
+        "os.remove('data/input.txt')",
+        "os.chmod('data', 0o700)",
+        "os.rmdir(os.environ['TMPDIR'])",
+        "__import__('ctypes').CDLL(None).shmget(7, 4096, 0o1600)",
+    ],
+)
+def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement):
+    write_files(caller.home, {"data/input.txt": "original"})
+    source = f"""
+    import threading, time
+    def soil():
+        threading.Timer(0.1, lambda: {statement}).start()  # after the call, which would undo changes to shared files
+        return name_sandbox()
+    def read():
+        return name_sandbox(), open("data/input.txt").read()
+    with multiprocessing.Pool(1) as pool:
+        pool.apply(read)
+        soiled = pool.apply(soil)
+        time.sleep(0.5)
+    print(json.dumps([soiled, *run_alone(read)]))
+    """
+    soiled, later, content = run(caller, source, "--read", "data")
+    assert soiled != later
+    assert content == "original"
+
+
+def test_a_crash_in_a_later_pool_is_described(caller):
+    source = """
+    def crash(number):
+        return os.kill(os.getpid(), number) if number else os._exit(7)
+    def describe(number):
+        run_alone(abs, 1)
+        try:
+            run_alone(crash, number)
+        except Exception as error:
+            return str(error)
+    print(json.dumps([describe(0), describe(15)]))
+    """
+    exited, killed = run(caller, source)
+    assert "exited with code 7" in exited
+    assert "was killed by SIGTERM" in killed
+
+
+def test_known_packages_stay_imported_without_their_state(caller):
+    source = """
+import os
+IMPORTED_BY = os.getpid()
+MODE = os.environ.get("MODE")
+calls = []
+"""
+    site = next(caller.home.glob("venv/lib/*/site-packages"))
+    for name in ("scipy", "other"):
+        caller.lab.index.add(name, "1.0", source)
+        write_files(site, list_files(name, "1.0", source))
+    source = """
+    import other, scipy
+    def inspect():
+        scipy.calls.append(None)
+        return [one.IMPORTED_BY != os.getpid() for one in (scipy, other)], len(scipy.calls), scipy.MODE
+    found = []
+    for os.environ["MODE"] in ("fast", "fast", "fast", "exact"):
+        found.append(run_alone(inspect))
+    print(json.dumps(found))
+    """
+    cold, warm = [False, False], [True, False]
+    assert run(caller, source) == [[cold, 1, "fast"], [warm, 1, "fast"], [warm, 1, "fast"], [cold, 1, "exact"]]
+
+
+def test_no_sandbox_outlives_a_program_with_several_pools(caller):
+    run(caller, "print(json.dumps([run_alone(name_sandbox) for _ in range(3)]))")
+    worker = psutil.Process(caller.lab.worker.process.pid)
+    assert worker.children()
+    until(lambda: not worker.children(), "the sandboxes to end")
