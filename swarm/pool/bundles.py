@@ -36,6 +36,8 @@ _MAX_REMEMBERED: Final = 10_000
 #: The limits on what workers' reports can cost: versions of the bundle, and processor time for comparisons.
 _MAX_VERSIONS: Final = 10
 _MAX_COMPARING_S: Final = 10.0
+#: Workers ignore this file of a bundle. It only changes the version.
+_RENEWALS_FILE: Final = "renewals"
 
 
 class Bundle:
@@ -63,11 +65,23 @@ class Bundle:
         self._optional: Final = self._recall()
         self._may_add = True
         self._comparing_s = 0.0
+        self._renewals = 0
+        #: The content of ``ref``.
+        self._current = project
         #: The names of the packages in each version.
         self._packages: Final[dict[ContentRef, frozenset[str]]] = {}
         #: The distributions that have what each compared observation names.
         self._providers: Final[LRUCache[Observation, list[Distribution]]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or project)
+
+    def renew(self) -> None:
+        """Give ``ref`` a new version with the same code and packages, so that its calls get new processes.
+
+        Every release of the worker keeps a process for one version. The environment is not built again.
+        """
+        with self._lock:
+            self._renewals += 1
+            self.ref = self._send(self._current)
 
     def review(self, result: Result, used: ContentRef, function: str) -> bool:
         """Report how a call's worker differs, and return whether the call should be repeated with ``ref``.
@@ -131,7 +145,8 @@ class Bundle:
         self._notices.add_differences(self._function, differences)
 
     def _add(self, distributions: Collection[Distribution]) -> None:
-        if not self._may_add or len(self._packages) >= _MAX_VERSIONS or self._optional.issuperset(distributions):
+        versions = len(self._packages) - self._renewals
+        if not self._may_add or versions >= _MAX_VERSIONS or self._optional.issuperset(distributions):
             return
         self._optional.update(distributions)
         if project := self._add_optional():
@@ -158,9 +173,12 @@ class Bundle:
             self._notices.add(warning)
         with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
             project.write(Path(directory))
+            if self._renewals:
+                Path(directory, _RENEWALS_FILE).write_text(str(self._renewals))
             ref = self._upload(Path(directory))
         if not self._packages and (project.files or project.dependencies.names):
             self._notices.add(_describe(project, ref))
+        self._current = project
         self._packages[ref] = project.dependencies.names
         return ref
 

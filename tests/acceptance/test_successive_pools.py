@@ -158,3 +158,18 @@ def test_no_sandbox_outlives_a_program_with_several_pools(caller):
     worker = psutil.Process(caller.lab.worker.process.pid)
     assert worker.children()
     until(lambda: not worker.children(), "the sandboxes to end")
+
+
+def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller):
+    source = """
+    import gc
+    CALLS = []
+    def count():
+        CALLS.append(None)
+        return len(CALLS)
+    with multiprocessing.Pool(1) as pool:
+        counts = [pool.apply(count), pool.apply(count)]
+        next(one for one in gc.get_objects() if type(one).__name__ == "Bundle").renew()
+        print([*counts, pool.apply(count), pool.apply(count)])
+    """
+    assert run(caller, source) == [1, 2, 1, 2]

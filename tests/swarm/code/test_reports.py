@@ -102,3 +102,18 @@ def test_another_version_of_python_is_named_once(project, caplog):
         job.fail([], python="3.14")
     assert caplog.text.count(f"a worker uses Python 3.14, but this program has {OWN_PYTHON}") == 1
     assert "requires-python excludes 3.14" in caplog.text
+
+
+def test_a_renewed_bundle_has_a_new_version_with_the_same_code_and_packages(project, index):
+    install(project, "tinyfast", "1.0")
+    job = Job(project)
+    versions = {job.bundle.ref}
+    for _ in range(20):
+        job.bundle.renew()
+        versions.add(job.bundle.ref)
+    assert len(versions) == 21
+    assert job.fail([(Kind.MODULE, "tinyfast")], "No module named 'tinyfast'")  # renewals use up no versions
+    job.bundle.renew()
+    extended, renewed = job.uploads[-2:]
+    assert "tinyfast" in renewed["lock.json"]
+    assert {name for name, _ in extended.items() ^ renewed.items()} == {"renewals"}
