@@ -204,6 +204,12 @@ class LocalClient(Client):
         self._resume(view)
         return view
 
+    def open_job(self, name: str | None = None, **options: Any) -> JobId:
+        """Create an empty job, and query it, because this client's workers run only the jobs that it has queried."""
+        job = super().open_job(name, **options)
+        self.job(job)
+        return job
+
     def only_follows(self, job: JobId) -> bool:
         """Return whether another program was running a job when this client first queried it."""
         return self._is_owner.get(job) is False

@@ -98,7 +98,7 @@ def compare_release(release: Release, installed: Distribution, indexes: Indexes)
     except ConfigurationError:
         return f"The index's {label} was not compared with yours, because it cannot be downloaded."
     with _READING:
-        ours = _read_installed(installed)
+        ours = _recall_installed(installed, installed.directory.stat().st_mtime_ns)
     if not _is_same_project(ours, theirs, installed):
         location = urlsplit(wheel.url).hostname or Path(urlsplit(wheel.url).path).parent
         raise ConfigurationError(
@@ -137,6 +137,12 @@ def _describe(metadata: str, checksums: dict[str, int]) -> _Contents:
 def _is_compared(path: str) -> bool:
     """Return whether a file is a module outside the tests. Scripts and metadata have a dot in their directory."""
     return re.fullmatch(r"(?!bin/)(\w+/)*\w+\.(py|([\w-]+\.)?so)", path) is not None and "tests" not in path.split("/")
+
+
+@functools.cache
+def _recall_installed(distribution: Distribution, _modified_ns: int) -> _Contents:
+    """Read a distribution once, however many pools the program creates."""
+    return _read_installed(distribution)
 
 
 def _read_installed(distribution: Distribution) -> _Contents:

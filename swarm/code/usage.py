@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib.metadata
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -26,10 +27,16 @@ def list_required(distributions: Iterable[Distribution]) -> dict[str, Distributi
     A distribution whose files another one has overwritten stands for that one. The requirements of a distribution that
     was installed from source are left out, because its imports are followed instead.
     """
-    installed = list_installed()
+    names = tuple(distribution.name for distribution in distributions)
+    return dict(_list_required(names, tuple(list_installed().values())))
+
+
+@functools.lru_cache(maxsize=32)  # each of a program's pools asks again
+def _list_required(names: tuple[str, ...], distributions: tuple[Distribution, ...]) -> Mapping[str, Distribution]:
+    installed = {distribution.name: distribution for distribution in distributions}
     found = {}
     visited = set()
-    pending = [(distribution.name, "") for distribution in distributions]
+    pending = [(name, "") for name in names]
     while pending:
         name, extra = pending.pop()
         if (name, extra) in visited or name not in installed or name == OWN_DISTRIBUTION:
@@ -88,10 +95,13 @@ def _list_references(distribution: Distribution, loaded: Mapping[str, ModuleType
                 yield str(getattr(value, "__module__", "")).partition(".")[0]
 
 
-def _list_requirements(distribution: Distribution) -> Iterator[Requirement]:
+@functools.cache
+def _list_requirements(distribution: Distribution) -> tuple[Requirement, ...]:
+    requirements = []
     for text in importlib.metadata.PathDistribution(distribution.directory).requires or ():
         with contextlib.suppress(InvalidRequirement):
-            yield Requirement(text)
+            requirements.append(Requirement(text))
+    return tuple(requirements)
 
 
 def _find_replacement(distribution: Distribution) -> Distribution:

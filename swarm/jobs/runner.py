@@ -166,7 +166,6 @@ def list_job_options(submission: Submission) -> dict[str, Any]:
 
 def _open_job(client: Client, submission: Submission, max_running: int | None) -> Receipt:
     job = client.open_job(submission.name, max_running=max_running, **list_job_options(submission))
-    client.job(job)  # the local swarm runs the jobs that its client has queried
     return Receipt(job=job, created=0, duplicates=0)
 
 

@@ -8,6 +8,7 @@ import logging
 import math
 import multiprocessing
 import os
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from multiprocessing.context import BaseContext
@@ -23,7 +24,7 @@ from swarm.functions.launchers import EXIT_TIMEOUT_S
 from swarm.functions.modules import IMPORTING_VARIABLE
 from swarm.functions.source import list_guarded_globals
 from swarm.jobs.job_options import JobOptions
-from swarm.jobs.runner import Run, open_run
+from swarm.jobs.runner import CANCEL_TIMEOUT_S, Run, open_run
 from swarm.model import Cid
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
@@ -79,7 +80,7 @@ class Session:
     run: Run
     tasks: TaskBuilder
     watcher: Watcher
-    #: None on the local swarm, which has only one route.
+    #: None on the local swarm, which has only one route, and for a drop-in, whose calls already have theirs.
     router: Router | None
 
 
@@ -268,15 +269,18 @@ def open_session(
     submission = options.apply_to(Submission(tasks=(), name=default_name))
     run = resources.enter_context(open_run(client, lambda: submission, max_running=swarm.max_running))
     threads = resources.enter_context(ThreadGroup())
+    has_heartbeat = threading.Event()
 
     def send_heartbeats() -> None:
         while True:
-            threads.stopped.sleep(HEARTBEAT_INTERVAL_S)
             client._send_heartbeat(run.job, is_drop_in=swarm.is_drop_in)
+            has_heartbeat.set()
+            threads.stopped.sleep(HEARTBEAT_INTERVAL_S)
 
-    client._send_heartbeat(run.job, is_drop_in=swarm.is_drop_in)
     threads.start(send_heartbeats, "pool_heartbeat")
-    router = Router(client, run.job, options, included) if swarm.route_class.is_offered else None
+    resources.callback(has_heartbeat.wait, CANCEL_TIMEOUT_S)  # the first one tells the root when to delete the job
+    has_router = swarm.route_class.is_offered and not swarm.is_drop_in
+    router = Router(client, run.job, options, included) if has_router else None
     return Session(run, TaskBuilder(client, run.job, options), Watcher(client, run.job, options.labels), router)
 
 

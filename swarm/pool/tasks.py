@@ -107,7 +107,7 @@ class TaskBuilder:
             is_deterministic=draft.definition.is_deterministic,
             retries_errors=route.get_attempts(draft.definition) is not None,
             is_base64=is_inline and arguments.is_binary,
-            accepts_binary=self._get_support(draft, max_age_s=math.inf) is not None,
+            accepts_binary=self._accepts_binary(draft),
             is_compared=self._options.is_spot_checked,
             keeps_tuples=route.codec.keeps_tuples,
             initializer=None if draft.initializer is None else self._get_initializer(draft.initializer),
@@ -157,6 +157,10 @@ class TaskBuilder:
             return codec.encode_arguments(draft.definition.name, args, kwargs, Encoding.JSON)
         except UnsupportedValue:
             return draft.arguments
+
+    def _accepts_binary(self, draft: Draft) -> bool:
+        """Return whether the root accepts binary results. One that allows sent code does, which saves a request."""
+        return draft.route.code is not None or self._get_support(draft, max_age_s=math.inf) is not None
 
     def _get_support(self, draft: Draft, *, max_age_s: float) -> KindSupport | None:
         kind = draft.route.kind

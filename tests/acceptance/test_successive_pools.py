@@ -173,3 +173,16 @@ def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller):
         print([*counts, pool.apply(count), pool.apply(count)])
     """
     assert run(caller, source) == [1, 2, 1, 2]
+
+
+def test_a_pool_connects_again_after_one_that_was_stopped(caller):
+    source = """
+    import time
+    with multiprocessing.Pool(1) as pool:
+        pool.apply(abs, [1])
+        pool.apply_async(time.sleep, [600])
+    print([run_alone(abs, -2), run_alone(abs, -3)])
+    """
+    earlier = {job.id for job in caller.client.jobs()}
+    assert run(caller, source) == [2, 3]
+    assert [job.done for job in caller.client.jobs() if job.id not in earlier] == [True] * 3

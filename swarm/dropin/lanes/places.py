@@ -28,7 +28,7 @@ from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.witness import run_witnessed
 from swarm.dropin.lanes.output import OutputRelay
-from swarm.dropin.lanes.reuse import derive_reuse_key, hold_token
+from swarm.dropin.lanes.reuse import Succession, hold_succession
 from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.lanes.stragglers import Stragglers
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
@@ -114,13 +114,22 @@ class OtherMachines(SharedSwarm):
         self._modules: Final[set[str]] = set()
         self._code: tuple[Project, Bundle] | None = None
         self._relay: OutputRelay | None = None
-        self._token: bytes | None = None
+        self._succession = Succession()
+        self._is_graceful = False
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
-        self._token = resources.enter_context(hold_token())
-        return super().connect(resources)
+        self._succession = resources.enter_context(hold_succession())
+        resources.callback(self._release_client)
+        self._client = self._given_client or self._succession.connect(self._environment)
+        return self._client
+
+    def _release_client(self) -> None:
+        """Leave the client to the next pool, unless requests of this one may still be waiting for the root."""
+        if not self._is_graceful:
+            self._succession.disconnect()
 
     def stop_processes(self, *, is_graceful: bool) -> None:
+        self._is_graceful = is_graceful
         self.on_stop(is_graceful=is_graceful)
 
     def check(self, data: bytes, subject: str) -> None:
@@ -170,6 +179,14 @@ class OtherMachines(SharedSwarm):
         Raises:
             ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
         """
+        labels = (*self.job_options.labels, *self._labels)
+        support = self._count(run, labels, trusted=self.job_options.trusted_only)
+        if not support.workers:
+            support = self._wait_for_workers(run)
+        self._record_workers(support, functools.partial(self._succession.count_workers, run.client))
+        return self.size
+
+    def _wait_for_workers(self, run: Run) -> KindSupport:
         labels = self.job_options.labels
         listed_at = -math.inf
         while not self._count(run, labels).workers:
@@ -199,19 +216,18 @@ class OtherMachines(SharedSwarm):
             raise ConfigurationError(
                 "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
-        self._record_workers(run, support)
-        return self.size
+        return support
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)
         support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
         if support is not None and support.workers:
-            self._record_workers(run, support)
+            self._record_workers(support, functools.partial(run.client.kind_support, CODE_KIND))
 
-    def _record_workers(self, run: Run, support: KindSupport) -> None:
+    def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport | None]) -> None:
         if self.stragglers is not None:
             labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
-            if isolated := run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only):
+            if isolated := count(labels=labels, trusted=self.job_options.trusted_only):
                 self.stragglers.record_workers(support, isolated)
         cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
         self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
@@ -241,7 +257,7 @@ class OtherMachines(SharedSwarm):
                 needs_python=True,
                 hash_seed=self.hash_seed,
                 snapshot=snapshot,
-                reuse_key=None if self._token is None else derive_reuse_key(self._token, self.variables),
+                reuse_key=self._succession.derive_reuse_key(self.variables),
             ),
             labels=self._labels,
             layout=self.layout,
@@ -264,9 +280,8 @@ class OtherMachines(SharedSwarm):
             self._relay.poll()
 
     def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
-        started_at = time.monotonic()
-        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=trusted)
-        self.round_trip_s = min(self.round_trip_s, time.monotonic() - started_at)
+        support = self._succession.count_workers(run.client, labels, trusted=trusted)
+        self.round_trip_s = self._succession.round_trip_s
         if support is None or not support.may_send_code:
             owner = shell.quote(run.client.account().owner)
             hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
