@@ -12,7 +12,9 @@ __all__: list[str] = []
 
 #: The child also searches its parent's path, which an application may have extended. If the environment of sent code
 #: has packages that are too old for the child, it imports those of that path, and leaves the others to the code.
-_PROGRAM: Final = """import sys
+#: Its own imports leave no garbage that is worth the time of a collection.
+_PROGRAM: Final = """import gc, sys
+gc.disable()
 lifeline, stop, count = map(int, sys.argv[1:4])
 path, argv = sys.argv[4 : 4 + count], sys.argv[4 + count :]
 sys.path += [entry for entry in path if entry not in sys.path]
@@ -29,6 +31,8 @@ except (ImportError, AttributeError, TypeError):
     import swarm.dropin.guest.runner
     del sys.path[:count]
     forget(shared)
+gc.freeze()
+gc.enable()
 main(lifeline, stop, path, argv)"""
 #: The value of ``stop`` for a child that does not belong to a local pool.
 NO_DESCRIPTOR: Final = -1

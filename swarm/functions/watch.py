@@ -6,10 +6,11 @@ A limit on address space would break libraries that reserve far more of it than 
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import os
 from collections.abc import Callable, Mapping, Sequence, Set
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import attrs
 import psutil
@@ -75,6 +76,20 @@ class BuildProcess:
 Process = ChildProcess | BuildProcess
 
 
+class _Relatives(NamedTuple):
+    process: psutil.Process
+    session: int
+    parent: int
+
+
+def _find_relatives(pid: int) -> _Relatives | None:
+    try:
+        process = psutil.Process(pid)
+        return _Relatives(process, os.getsid(pid), process.ppid())
+    except (psutil.Error, OSError):  # it has exited, or is hidden from this user
+        return None
+
+
 class ProcessTree:
     """A session leader and its descendants, including those in other sessions or PID namespaces.
 
@@ -88,17 +103,15 @@ class ProcessTree:
         self._leader: Final = pid
         self._seen: Set[int] = frozenset()
 
-    def update(self, pids: Set[int]) -> None:
+    def update(self, pids: Set[int], find: Callable[[int], _Relatives | None] = _find_relatives) -> None:
         """Follow a new list of the system's processes. Only the new ones are examined, because there can be many."""
         members = {pid: process for pid, process in self.processes.items() if pid in pids}
         by_parent: dict[int, list[psutil.Process]] = {}
-        for pid in pids - self._seen:
-            with contextlib.suppress(psutil.Error, OSError):  # it has exited, or is hidden from this user
-                process = psutil.Process(pid)
-                if os.getsid(pid) == self._leader:
-                    members[pid] = process
-                else:
-                    by_parent.setdefault(process.ppid(), []).append(process)
+        for process, session, parent in filter(None, map(find, pids - self._seen)):
+            if session == self._leader:
+                members[process.pid] = process
+            else:
+                by_parent.setdefault(parent, []).append(process)
         parents = list(members)
         while parents:
             for process in by_parent.pop(parents.pop(), ()):
@@ -172,8 +185,9 @@ class Watch:
     def _measure(self, trees: Mapping[Process, ProcessTree], scratch_bytes: int) -> dict[Process, int]:
         """Update the trees, and return their memory in bytes, without their scratch space."""
         pids = frozenset(psutil.pids())
+        find = functools.cache(_find_relatives)  # each new tree examines all of the system's processes
         for tree in trees.values():
-            tree.update(pids)
+            tree.update(pids, find)
             if self.limits.cpus is not None:  # some libraries reset the affinity that they inherit
                 confine_to_cpus(tree.processes, self.limits.cpus)
         memory = {child: tree.measure_memory(_read_resident_bytes) for child, tree in trees.items()}

@@ -22,6 +22,7 @@ from swarm.functions.watch import Limits
 from swarm.process.platform import choose_cpus, confine_to_cpus, count_cores, read_memory_limit
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
+from swarm.worker.code.pythons import cache_runtime
 from swarm.worker.code.sandbox import GPU, NETWORK, RESERVED, Sandbox
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 
@@ -100,6 +101,7 @@ def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
         data=settings.data.expanduser().resolve(),
         scratch_bytes=(limits.memory_bytes or 0) // 2,
     )
+    cache_runtime()
     sandbox.check()
     return sandbox.add_overlay()
 

@@ -41,6 +41,7 @@ from swarm.process.platform import count_cores
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
+    IMPORT_RUNTIME,
     Python,
     build_search_command,
     copy_pure_modules,
@@ -285,7 +286,7 @@ class Environments:
         await self._install(python, ["install", *list_compiled_requirements(), *options])
         await trio.to_thread.run_sync(copy_pure_modules, runtime)
         # This also writes the bytecode.
-        program = "import sys; sys.path.append(sys.argv[1]); import swarm.functions.child, swarm.dropin.guest.runner"
+        program = f"import sys; sys.path.append(sys.argv[1]); {IMPORT_RUNTIME}"
         exit_code, output = await self._run([python.executable, "-I", "-S", "-c", program, str(runtime)], workspace)
         if exit_code:
             raise build_error(f"the worker's modules do not work with Python {python.version}", self._mask(output))

@@ -23,6 +23,7 @@ __all__: list[str] = []
 _DESCRIBE: Final = """import json, os, platform, sys
 print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
 _LIST_TIMEOUT_S: Final = 30.0
+IMPORT_RUNTIME: Final = "import swarm.functions.child, swarm.dropin.guest.runner"
 
 
 class Python(msgspec.Struct, frozen=True, array_like=True):
@@ -70,6 +71,11 @@ def build_search_command(version: str) -> list[str]:
 def list_runtime() -> list[Path]:
     """Return the worker's own copies of the modules that a child needs."""
     return list(map(locate_module, (*PURE_MODULES, *COMPILED_MODULES)))
+
+
+def cache_runtime() -> None:
+    """Write the bytecode of a child's modules if it is missing. A sandbox cannot, so each would compile them again."""
+    subprocess.run([sys.executable, "-P", "-c", IMPORT_RUNTIME], capture_output=True, check=False)
 
 
 def copy_pure_modules(directory: Path) -> None:
