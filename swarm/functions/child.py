@@ -114,7 +114,7 @@ def serve(
             imported = runner.load(message)
             if is_renewable and message.bundle_path is not None:
                 is_renewable = False
-                fork_for_each_job(connection.fileno(), get_view(), functools.partial(lower_priority, NICENESS))
+                fork_for_each_job(connection.fileno(), get_view(), NICENESS)
             _send(connection, runner.add_stamps(msgspec.structs.replace(imported, pid=os.getpid())))
         else:
             response, record = runner.run(message, frame[1])

@@ -18,14 +18,13 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER
 from swarm.functions.unshared import list_mount_points
 from swarm.functions.view import View
-from swarm.process.platform import is_fork_safe
+from swarm.process.platform import AUTOGROUP_INTERVAL_S, is_fork_safe, lower_priority, set_session_niceness
 
 __all__: list[str] = []
 
@@ -45,16 +44,16 @@ _MAX_NOTE_BYTES: Final = 4_000_000
 SIGNAL_BASE: Final = 128
 
 
-def fork_for_each_job(connection: int, view: View | None, on_forked: Callable[[], None]) -> None:
+def fork_for_each_job(connection: int, view: View | None, niceness: int) -> None:
     """Become the keeper, and return in each job's process. A process that cannot be a keeper returns at once.
 
     Args:
         connection: The socket to the worker, which other forks lose.
         view: The sandbox's files, if they have the caller's layout.
-        on_forked: Called in the keeper, which may have threads until the next job.
+        niceness: That of the session, which a keeper must set without the thread of ``lower_priority``.
     """
     if os.getpid() != _KEEPER_PID or not is_fork_safe():
-        on_forked()
+        lower_priority(niceness)
         return
     imports = _Imports(view)
     files = _Files()
@@ -62,8 +61,7 @@ def fork_for_each_job(connection: int, view: View | None, on_forked: Callable[[]
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # a call may signal its whole group
     gc.freeze()  # a collection in the fork would copy every page
     while pid := os.fork():
-        on_forked()
-        _wait_for_renewal(pid)
+        _wait_for_renewal(pid, niceness)
         _kill_others(pid)
         if _has_ipc_objects() or not files.restore():
             os._exit(1)
@@ -80,10 +78,16 @@ def fork_for_each_job(connection: int, view: View | None, on_forked: Callable[[]
     imports.start_job()
 
 
-def _wait_for_renewal(pid: int) -> None:
+def _wait_for_renewal(pid: int, niceness: int) -> None:
     """Wait for the worker's signal. If the job's process ends first, exit as it has."""
+    signals = {signal.SIGCHLD, RENEW_SIGNAL}
     while True:
-        received = signal.sigwaitinfo({signal.SIGCHLD, RENEW_SIGNAL})
+        if set_session_niceness(niceness):
+            received = signal.sigwaitinfo(signals)
+        elif early := signal.sigtimedwait(signals, AUTOGROUP_INTERVAL_S):
+            received = early
+        else:
+            continue
         if received.si_signo == RENEW_SIGNAL and not received.si_pid:  # the sender is outside of the sandbox
             return
         ended, status = os.waitpid(pid, os.WNOHANG)

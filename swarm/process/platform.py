@@ -21,7 +21,7 @@ __all__: list[str] = []
 
 _IS_LINUX: Final = sys.platform == "linux"
 #: Linux accepts one unprivileged change to an autogroup per this interval, across the whole system.
-_AUTOGROUP_INTERVAL_S: Final = 0.1
+AUTOGROUP_INTERVAL_S: Final = 0.1
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
@@ -152,16 +152,17 @@ def lower_priority(niceness: int, *, retries: bool = True) -> None:
     """Raise the niceness of this process, which must have its own session, and of its future descendants.
 
     Linux can share the CPU equally among sessions (see "The autogroup feature" in sched(7)). A process's niceness then
-    counts only within its session, so the session gets it too. If Linux defers that, a thread retries it.
+    counts only within its session, so the session gets it too. Linux may refuse that for a while. With
+    ``retries``, a thread then tries again.
     """
     niceness = max(niceness, os.getpriority(os.PRIO_PROCESS, 0))
     os.setpriority(os.PRIO_PROCESS, 0, niceness)
-    if _IS_LINUX and not _set_session_niceness(niceness) and retries:
+    if _IS_LINUX and not set_session_niceness(niceness) and retries:
         threading.Thread(target=_retry_session_niceness, args=(niceness,), name="autogroup", daemon=True).start()
 
 
-def _set_session_niceness(niceness: int) -> bool:
-    """Return False if it must be tried again."""
+def set_session_niceness(niceness: int) -> bool:
+    """Set the niceness of this process's session, and return False if that must be tried again."""
     try:
         with open("/proc/self/autogroup", "r+b", buffering=0) as file:
             if not file.read().endswith(b" nice %d\n" % niceness):
@@ -172,8 +173,8 @@ def _set_session_niceness(niceness: int) -> bool:
 
 
 def _retry_session_niceness(niceness: int) -> None:
-    while not _set_session_niceness(niceness):
-        time.sleep(_AUTOGROUP_INTERVAL_S)
+    while not set_session_niceness(niceness):
+        time.sleep(AUTOGROUP_INTERVAL_S)
 
 
 def schedule_as_batch(pid: int) -> None:

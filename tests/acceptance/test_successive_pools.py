@@ -6,6 +6,8 @@ import textwrap
 import psutil
 import pytest
 
+from swarm.functions.child import NICENESS
+from swarm.worker.code.process import MAX_PROCESSES
 from tests.acceptance.harness import Scene, until
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
@@ -109,6 +111,21 @@ def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement):
     soiled, later, content = run(caller, source, "--read", "data")
     assert soiled != later
     assert content == "original"
+
+
+def test_a_later_pool_has_the_limits_of_a_sandbox(caller):
+    source = """
+    import resource
+    def read_limits():
+        session = open("/proc/self/autogroup").read().split()[-1:] if os.path.exists("/proc/self/autogroup") else []
+        return os.nice(0), resource.getrlimit(resource.RLIMIT_NPROC)[1], session
+    def wait_for_limits():
+        while read_limits()[2] not in ([], ["10"]):  # Linux accepts only ten such changes a second
+            pass
+        return read_limits()[:2]
+    print(json.dumps([run_alone(wait_for_limits) for _ in range(2)]))
+    """
+    assert run(caller, source) == [[NICENESS, MAX_PROCESSES]] * 2
 
 
 def test_a_crash_in_a_later_pool_is_described(caller):
