@@ -90,6 +90,8 @@ NOT_LONG: Final = (
     "tests/acceptance/test_lost_answer.py",
     "tests/acceptance/test_mcp.py::test_every_tool_works_over_stdio_with_the_local_swarm",
     "tests/acceptance/test_one_assignee.py",
+    "tests/acceptance/test_own_lane.py::test_processes_are_those_of_the_standard_pools[fork]",
+    "tests/acceptance/test_placement.py::test_the_root_may_stop_before_or_during_a_run",
     "tests/acceptance/test_resuming.py::test_an_input_that_the_program_has_overwritten_has_changed",
     "tests/acceptance/test_schedules.py",
     "tests/acceptance/test_scraping.py",

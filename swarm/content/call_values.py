@@ -27,6 +27,7 @@ import msgspec
 import orjson
 from msgspec import Meta
 
+from swarm.content.scalars import MAX_VALUE_BYTES as MAX_VALUE_BYTES  # noqa: PLC0414
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import MalformedInput, UnsupportedValue
 from swarm.formatting.sizes import format_bytes
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: The limit on the encoded arguments of a call, and on its encoded result.
-MAX_VALUE_BYTES: Final = 100_000_000
 #: With a ``$dict`` at every level, this stays within orjson's limit of 254.
 MAX_DEPTH: Final = 100
 #: Python may refuse to convert an integer of more than 640 decimal digits.

@@ -39,8 +39,6 @@ ISOLATED_LABEL: Final = "code-isolated"
 PARTS_LABEL: Final = "argument-parts"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
-#: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
-MAIN_NAMES: Final = ("__main__", "__mp_main__")
 #: The key of the return value in a result's record.
 RESULT_KEY: Final = "result"
 #: The key of the call's number in a task's ``meta``.

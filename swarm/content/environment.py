@@ -24,6 +24,8 @@ MAX_NAME_CHARS: Final = 500
 #: A reported path is absolute, begins with one of these, or is relative to the code's directory.
 HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
+#: The name of that directory in a sandbox, below ``/tmp``.
+TEMPORARY_NAME: Final = "swarm-tmp"
 
 GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
 #: Each of these libraries otherwise starts a thread for every core of the machine, in every process.

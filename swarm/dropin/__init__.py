@@ -4,9 +4,12 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 
 - ``launcher``: ``swarm python``, which replaces the program's pools and starts the broker.
 - ``executor``, ``process_pool`` and ``joblib_backend``: the three drop-ins.
-- ``core``: the pickling of a pool's calls.
-- ``replay``, ``scheduler`` and ``groups``: the reuse of results, the waiting calls, and their groups.
-- ``lanes``: the places where groups run, and the way of files, output and results to and from a job.
+- ``core``: a pool's lanes, and the way of its calls to them.
+- ``planning`` and ``preparing``: the pickling of calls.
+- ``replay`` and ``shortcut``: the reuse of results, and the shortest calls.
+- ``scheduler``, ``groups`` and ``sharing``: the waiting calls, their groups, and their division between lanes.
+- ``lanes``: this machine's processes, and the way of code, files, output and results to and from a job.
+- ``placement``: the choice of lanes.
 - ``pickles``: the search for the globals that calls use.
 - ``guest``: the code that runs only in a child process.
 - ``encoding``: the forms of values, exceptions, logs and settings, for both sides.

@@ -1,141 +1,161 @@
-"""The job of pickled calls behind each drop-in."""
+"""What lies behind each drop-in: the lanes of one pool, and the way of its calls to them."""
 
 from __future__ import annotations
 
+import atexit
 import functools
-import inspect
-import itertools
 import os
-import re
 import sys
 import threading
+import time
 import weakref
-from collections.abc import Sequence
-from contextlib import ExitStack
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
-from cachetools import LRUCache
 
-from swarm.content.call_text import summarize_arguments
-from swarm.content.call_values import InputFile
-from swarm.dropin.files.tracking import LOCK, Tracker
-from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
-from swarm.dropin.guest import runner
-from swarm.dropin.lanes.calls import Call, Context, Invocation, Receiver, Series
-from swarm.dropin.lanes.fallback import FallbackLane, LocalJob
-from swarm.dropin.lanes.fingerprints import list_dependencies
-from swarm.dropin.lanes.job import JobLane
-from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.files.rules import build_layout
+from swarm.dropin.guest.own import Chunk
+from swarm.dropin.lanes.base import Lane
+from swarm.dropin.lanes.calls import Call, Receiver, Series
+from swarm.dropin.lanes.counts import POOLS
+from swarm.dropin.lanes.helpers import HelperLane
+from swarm.dropin.lanes.names import name_function
+from swarm.dropin.lanes.own import OwnLane
+from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.recorder import Recorder, open_runs
-from swarm.dropin.lanes.shared_files import Sender, Version
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.loading import load
+from swarm.dropin.notices import NOTICES, explain_error
 from swarm.dropin.options import Options
-from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
+from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.dropin.pickles.state import Layer, State
+from swarm.dropin.placement import Placement, choose_placement, follow_earlier_run
+from swarm.dropin.planning import Planner
+from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
 from swarm.dropin.replay import Replay
 from swarm.dropin.scheduler import Scheduler
+from swarm.dropin.shortcut import Shortcut
 from swarm.errors import ConfigurationError
-from swarm.functions.definitions import define_plain, name_module
-from swarm.functions.source import ARGUMENT_READERS
-from swarm.pool.dispatcher import Dispatcher
-from swarm.pool.executor import close_in_process
-from swarm.pool.swarms import Processes, Session, get_connections, open_session
+from swarm.pool.processes import PROCESSES_VARIABLE, Processes, close_in_process
+
+if TYPE_CHECKING:
+    from swarm.dropin.lanes.sending import Sender
 
 __all__: list[str] = []
 
-#: Every call repeats its layers, so larger ones are uploaded once.
-_MAX_INLINE_LAYER_BYTES: Final = 2048
-#: While the pickles of unfinished calls take more memory than this, every large argument is uploaded at once.
-_MAX_HELD_BYTES: Final = 128_000_000
+#: The calls for each process that may take the shortcut together. An executor's could otherwise be cancelled.
+_POOL_WINDOW: Final = 64
+_EXECUTOR_WINDOW: Final = 8
 
-#: Whether the program waits for each job when it ends. A job with unfinished calls outlives its core.
-_jobs: Final[weakref.WeakKeyDictionary[Scheduler, bool]] = weakref.WeakKeyDictionary()
+
+class _Ending(NamedTuple):
+    """What becomes of a pool's unfinished calls when the program ends. They outlive their core."""
+
+    is_awaited: bool
+    has_job: bool
+
+
+_schedulers: Final[weakref.WeakKeyDictionary[Scheduler, _Ending]] = weakref.WeakKeyDictionary()
 
 
 class Core:
-    """A job of pickled calls. It sees the program's globals as they are bound when it is created, like a fork.
+    """A pool of pickled calls. They see the program's globals as they are bound when it is created, as in a fork.
 
     Args:
+        processes: The standard pool's arguments.
+        options: Ours.
+        size: The number of processes that the standard pool would have.
         is_awaited: The program waits for unfinished calls when it ends.
+        is_pool: It replaces ``multiprocessing.Pool``, whose processes all start at once.
+
+    Attributes:
+        is_preparing: The last calls were prepared.
+        starts_here: New calls go to the own lane, and the pool looks like a standard one.
     """
 
-    def __init__(self, processes: Processes, options: Options, *, is_awaited: bool) -> None:
-        if getattr(processes.initializer, "__qualname__", None) == "tqdm.set_lock":  # it only guards the display
-            processes = attrs.evolve(processes, initializer=None, initargs=())
-        is_local = options.client is None and not get_connections().has_login(dict(os.environ))
-        self._processes: Final = processes
-        self._recorder: Final = Recorder(open_runs(is_resumed=options.resumes), is_resumed=options.resumes)
-        self._replay: Replay | None = None
-        self._place: Final = (ThisMachine if is_local else OtherMachines)(processes, options, self._recorder.runs)
-        self._tracker: Final = Tracker(self._place.layout) if self._place.layout.shared else None
-        self._definition: Final = attrs.evolve(define_plain(runner.run), is_deterministic=options.job.is_spot_checked)
+    def __init__(
+        self, processes: Processes, options: Options, size: int, *, is_awaited: bool, is_pool: bool = False
+    ) -> None:
+        placement = choose_placement(options)
+        runs = open_runs(placement, is_resumed=options.resumes)
+        if options.resumes and runs.has_calls:
+            placement = follow_earlier_run(placement, is_own=runs.is_own)
+        self.is_preparing = True
+        self.starts_here = placement.starts_here
+        self._recorder: Final = Recorder(runs, is_resumed=options.resumes)
+        layout = build_layout(options.files, options.read, lists_empty=not placement.starts_here)
+        self._pool: Final = PoolSettings(_omit_display_lock(processes), options, placement, layout, self._recorder)
+        self._program = self._read_globals()
+        self.own: Final = OwnLane(
+            processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool
+        )
+        self._preparer: Final = Preparer(self._pool, self.own, self._program)
         self._lock: Final = threading.RLock()
-        self._chunks: Final = itertools.count()
-        self._parts = Parts()
-        self._contexts: Final[LRUCache[Part, Context]] = LRUCache(16)
-        self._is_metered: Final = bool(options.job.reward_wei) or options.job.is_spot_checked
-        self._initializer: Part | None = None
+        self._replay: Replay | None = None
+        self._error: BaseException | None = None
+        #: The calls have something that only the standard pickler can pass.
+        self._shares_objects = False
         self._sender: Sender | None = None
-        self._files = Version()
-        self._state_number = 0
-        self._options: Final = options
-        self._fallback: Final = FallbackLane()
-        self.refresh()
-        dispatcher = _start_job(self._place)
-        self._lane: Final = JobLane(self._place, dispatcher, self._recorder, self._fallback.missed)
-        self.scheduler: Final = Scheduler([self._lane, self._fallback])
-        dispatcher.on_poll = self.scheduler.poll
-        weakref.finalize(self, close_in_process, os.getpid(), self.scheduler.close_soon).atexit = False
-        _jobs[self.scheduler] = is_awaited
+        self._helpers: HelperLane | None = None
+        self._start_own(is_pool=is_pool)  # a fork must not copy the locks of the following threads
+        self.scheduler: Final = self._create_scheduler()
+        self._holder: Final = _Holder(self._lock, self._program, self._sender or self._helpers, placement)
+        self.shortcut: Final = Shortcut(
+            self.scheduler, self.own, self.own.size * (_POOL_WINDOW if is_pool else _EXECUTOR_WINDOW)
+        )
+        self._planner: Final = Planner(self.scheduler, self.own, self._preparer, is_resumed=options.resumes)
+        self.scheduler.on_idle = self._holder.note_idle
+        close_soon = functools.partial(_close_soon, self.scheduler, self._holder)
+        weakref.finalize(self, close_in_process, os.getpid(), close_soon).atexit = False
+        _schedulers[self.scheduler] = _Ending(is_awaited, has_job=self._sender is not None)
+        POOLS.count += 1
+        POOLS.own_processes = self.own.size
+
+    @property
+    def helping_processes(self) -> int | None:
+        """The number of the workers' processes, or None if they cannot help the own lane."""
+        return None if self._helpers is None else self._helpers.size
 
     def refresh(self) -> None:
         """Let later calls see the program's globals as they are now."""
-        self._state = State(self._place.check, has_options=self._processes.context is not None)  # loky sends none
-        self._state_number += 1
-        self._layers: list[Part] = []
-        self._settings = self._place.read_settings()
-        self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
-        self._fingerprint = b""
-        self._measure: tuple[int, ...] = ()
-        self._has_arguments = False
-        self._is_released = False
-        self._initializer = None
-        self._error: BaseException | None = None
-        if isinstance(self._place, OtherMachines):
-            self._prepare_fallback(self._place)
+        with self._lock:
+            self._program = self._read_globals()
+            self._preparer.begin(self._program)
+            self._holder.hold(self._program)
+            self._error = None
+            self._shares_objects = False
+            self.starts_here = self._pool.placement.starts_here
+            if self._sender is not None:
+                self._sender.begin(self._program)
+            if self._helpers is not None:
+                self._helpers.program = self._program
 
     def release(self) -> None:
-        """Let go of the program's globals. There can be no further calls until ``refresh``."""
-        self._is_released = True
-        if self._lock.acquire(blocking=False):  # a submission may be waiting for a worker, and then does this itself
-            try:
-                self._state.release()
-                self._error = RuntimeError("cannot schedule new futures after shutdown")
-            finally:
-                self._lock.release()
+        """Let go of the program's globals after the last call. There can be no further ones until ``refresh``."""
+        self._error = RuntimeError("cannot schedule new futures after shutdown")
+        self.shortcut.close()
+        self._holder.is_needed = False
+        if not self.scheduler.unfinished:
+            self._holder.note_idle()
 
     def count_processes(self) -> int:
-        """Return the number of calls that can run at once. This waits until there is a worker."""
-        return self._place.size or self._place.wait_for_processes(self._lane.get_run())
+        """Return the number of calls that can run at once. If calls start on workers, this waits until there is one."""
+        if self._sender is not None and not self.starts_here:
+            self._holder.note_busy()
+            try:
+                return self._sender.count_processes()
+            except ConfigurationError as exc:
+                self._stay_here("The pool", exc)
+        return self.own.size
 
-    def accepts_initializer(self) -> bool:
-        """Return False if the initializer needs this machine. Some programs do all of their work in that."""
-        if self._processes.initializer is None:
-            return True
-        state = State(lambda _data, _subject: None)
-        try:
-            self._pickle_initializer(state)
-            state.take_layer()
-        except NeedsThisMachine as exc:
-            self._stay_here(name_function(self._processes.initializer), exc)
-            return False
-        return True
+    def check_initializer(self) -> None:
+        """Start the own lane if the initializer needs this machine. Some programs do all of their work in that."""
+        if self._sender is not None and self._pool.processes.initializer is not None:
+            try:
+                self._sender.check_initializer()
+            except NeedsThisMachine as exc:
+                self._stay_here(f"{self._pool.initializer_name}()", exc)
 
-    def submit(
-        self, chunk: Sequence[Invocation], receiver: Receiver, series: Series | None = None, first_index: int = 0
-    ) -> None:
+    def submit(self, chunk: Chunk, receiver: Receiver, series: Series | None = None, first_index: int = 0) -> None:
         """Schedule the calls that a standard pool would send together. One that cannot be pickled fails by itself.
 
         Args:
@@ -145,28 +165,31 @@ class Core:
             first_index: See ``receiver``.
 
         Raises:
-            NeedsThisMachine: These and all later calls must go to a standard pool.
-            ConfigurationError: A call has a secret, or no worker can run it.
+            ConfigurationError: The calls may run only on workers, but have a secret, or no worker can run them.
         """
         series = series or Series(key=None)
-        with self._lock:
-            if self._error is not None:
-                raise self._error.with_traceback(None)
+        number = next(self._preparer.chunks)
+        self._holder.note_busy()
+        start = 0
+        while start < len(chunk.items):
+            is_prepared, size = self._plan(chunk, series)
+            part = chunk if size >= len(chunk.items) and not start else chunk.cut(start, start + size)
+            piece = Piece(part, number, receiver, first_index + start, series)
             try:
-                calls, failures = self._build_calls(chunk, receiver, series, first_index)
-            except NeedsThisMachine as exc:
-                self._stay_here(name_function(chunk[0][0]), exc)
-                raise
-            series.count += len(chunk)
-            if series.pickler is not None and not series.is_frozen:
-                series.pickler.forget()
-            if self._recorder.is_resumed and self._replay is None:
-                self._replay = Replay(self._place, self.scheduler, self._recorder, self._lane.get_run())
-        if self._is_released:
-            self.release()
-        (self._replay or self.scheduler).add(calls)
-        for index, error in failures.items():
-            receiver.finish(index, False, error)
+                with self._lock:
+                    calls, failures = self._build_calls(piece, is_prepared=is_prepared)
+                    series.count += len(part.items)
+                    destination = self._get_destination()
+                    self.scheduler.reserve(calls)
+            finally:
+                if not self._holder.is_needed and not self.scheduler.unfinished:  # another thread has closed the pool
+                    self._holder.note_idle()
+            destination.add(calls)
+            for index, error in failures.items():
+                receiver.finish(index, False, error)
+            start += size
+        if series.pickler is not None and not series.is_frozen:
+            series.pickler.forget()
 
     def close(self, *, wait: bool, cancel: bool = False) -> None:
         """Accept no more calls. With ``cancel``, cancel those that have not started."""
@@ -183,245 +206,197 @@ class Core:
         self.scheduler.wait()
         self.release()
 
-    def _prepare_fallback(self, place: OtherMachines) -> None:
-        """Let calls that need a withheld variable run on this machine, unless the job must have particular workers."""
-        is_allowed = not (self._is_metered or self._options.job.labels)
-        if is_allowed and self._fallback.local is None and place.variables.withheld:
-            local = ThisMachine(self._processes, self._options, self._recorder.runs)
-            self._fallback.local = LocalJob(local, functools.partial(_start_local_job, self._recorder))
-            self._parts = Parts()  # the earlier uploads have no copies
-            place.on_stop = self._fallback.local.stop
+    def _read_globals(self) -> Globals:
+        processes = self._pool.processes
+        initializer = None if processes.initializer is None else (processes.initializer, processes.initargs)
+        return Globals(has_options=processes.context is not None, initializer=initializer)  # loky sends no options
 
-    def _stay_here(self, function: str, reason: NeedsThisMachine) -> None:
-        self._error = reason
-        NOTICES.add(f"{function}() runs on this machine, because its pool uses {reason}.")
+    def _start_own(self, *, is_pool: bool) -> None:
+        if self.starts_here and self.own.is_fork:
+            self._program.keep()
+        if self.starts_here and (is_pool or self.own.is_fork):
+            self.own.wake()
+        elif self._pool.placement is Placement.WORKERS and self.own.is_fork:
+            self.own.start(min(self.own.size, os.cpu_count() or 1))
 
-    def _build_calls(
-        self, chunk: Sequence[Invocation], receiver: Receiver, series: Series, first_index: int
-    ) -> tuple[list[Call], dict[int, Exception]]:
-        pickler = series.pickler or self._create_pickler(chunk[0][0], series)
+    def _create_scheduler(self) -> Scheduler:
+        workers: Lane | None = None
+        if not self.starts_here:
+            self._sender = load("swarm.dropin.lanes.sending").Sender(self._pool, self._program)
+            _register_exit_again()
+            workers = self._sender.lane
+        elif self._pool.placement is Placement.BOTH and self._pool.processes.max_workers != 1:
+            workers = self._helpers = HelperLane(self._pool, self._program)
+        scheduler = Scheduler(self.own, workers, is_sharing=self._helpers is not None)
+        if self._sender is not None:
+            self._sender.dispatcher.on_poll = scheduler.poll
+        else:
+            threading.Thread(target=scheduler.run_clock, name="pool_clock", daemon=True).start()
+        if self._helpers is not None:
+            self._helpers.on_poll = scheduler.poll
+        return scheduler
+
+    def _plan(self, chunk: Chunk, series: Series) -> tuple[bool, int]:
+        """Return whether to prepare a chunk's next calls, and how many to take."""
+        if not self.starts_here:
+            return True, len(chunk.items)
+        is_prepared, size = self._planner.plan(chunk, series, can_prepare=not self._shares_objects)
+        self.is_preparing = is_prepared
+        is_single = chunk.function is None or not series.has_chunks
+        if is_single and not (is_prepared or self._shares_objects):
+            self.shortcut.open(chunk.get_function(), name_function(chunk.get_function()))
+        return is_prepared, size
+
+    def _build_calls(self, piece: Piece, *, is_prepared: bool) -> tuple[list[Call], dict[int, Exception]]:
+        if self._error is not None:
+            raise self._error.with_traceback(None)
+        series = piece.series
         if self._recorder.is_resumed and not (series.count and series.is_frozen):
             self._recorder.runs.local_tasks.begin_submission(starts_map=series.key is not None and not series.count)
-        number = next(self._chunks)
-        is_fixed = series.has_chunksize or self._processes.max_calls_per_child is not None  # workers count tasks
-        is_alone = self._is_metered and not series.has_chunksize
-        held_bytes = self.scheduler.held_bytes
-        calls = []
-        failures = {}
-        for index, (function, args, kwargs) in enumerate(chunk, first_index):
-            if not series.has_chunks:
-                number = next(self._chunks)
-            try:
-                parts, data = pickler.dumps(function, args, kwargs)
-            except (NeedsThisMachine, ConfigurationError):
-                raise
-            except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
-                failures[index] = exc
-                continue
-            self._send_inputs(series, (function, args, kwargs))
-            context = self._find_context(function, parts[0])
-            size_bytes = len(data) + self._share(parts, is_full=held_bytes > _MAX_HELD_BYTES)
-            held_bytes += size_bytes
-            summary = None if are_plain(args, kwargs) else summarize_arguments(args, kwargs)
-            calls.append(
-                Call(
-                    context,
-                    tuple(parts[1:]),
-                    data,
-                    summary,
-                    receiver,
-                    index,
-                    number,
-                    is_fixed,
-                    is_alone,
-                    size_bytes,
-                    series.key,
-                )
-            )
-            self._recorder.identify(calls[-1])
+        if is_prepared and not self._shares_objects:
+            calls, failures = self._prepare(piece)
+            if calls or (failures and not self.starts_here):
+                return calls, failures
+        calls, failures = self._pickle_together(piece)  # the standard pickler may know more types
+        if failures and not (is_prepared or self._shares_objects):  # ours knows lambdas
+            return self._build_calls(piece, is_prepared=True)
         return calls, failures
 
-    def _create_pickler(self, function: object, series: Series) -> CallPickler:
-        check = functools.partial(self._place.check, subject=f"a call of {name_function(function)}()")
-        series.pickler = CallPickler(self._state, self._parts, check, series.scope)
-        return series.pickler
+    def _get_destination(self) -> Replay | Scheduler:
+        if self._recorder.is_resumed and self._replay is None:
+            earlier = None if self._sender is None or self.starts_here else self._sender.open_earlier()
+            open_earlier = None if self._helpers is None else self._helpers.open_earlier
+            self._replay = Replay(self.scheduler, self._recorder, earlier, open_earlier)
+        return self._replay or self.scheduler
 
-    def _send_inputs(self, series: Series, invocation: Invocation) -> None:
+    def _prepare(self, piece: Piece) -> tuple[list[Call], dict[int, Exception]]:
+        """Prepare a piece for workers, or else for the own lane. Return nothing if only the standard pickler can."""
+        subject = f"{name_function(piece.chunk.get_function())}()"
+        held_bytes = self.scheduler.held_bytes
+        if not self.starts_here:
+            try:
+                return self._preparer.prepare(piece, self._sender, held_bytes)
+            except UnsendableCall as exc:
+                if not self._pool.placement.falls_back:
+                    raise exc.args[0] from None
+                NOTICES.add(explain_error(f"A call of {subject}", exc.args[0]), key=f"{subject} has a secret")
+            except (NeedsThisMachine, ConfigurationError) as exc:
+                self._stay_here(subject, exc)
         try:
-            self._update_state(invocation[0])  # the bundle's notices cover the shared files that it has
-            self._send_files(series, invocation)
-        except ConfigurationError as exc:  # a later call would lack the globals that were refused
-            self._error = exc
-            raise
+            return self._preparer.prepare(piece, None, held_bytes)
+        except NeedsThisMachine as exc:
+            self._shares_objects = True
+            if self._helpers is not None:
+                NOTICES.add(explain_error(subject, exc))
+            return [], {}
 
-    def _send_files(self, series: Series, arguments: object) -> None:
-        if self._tracker is None:
-            return
-        if self._sender is None and isinstance(self._place, OtherMachines):
-            self._sender = Sender(self._tracker, self._lane.get_run(), self._place.list_sent_code)
-        with LOCK:
-            changed = self._tracker.find_changes(series.key, arguments)
-            self._recorder.observe_files(self._tracker, changed)
-            version = Version() if self._sender is None else self._sender.send(changed)
-        if version != self._files:
-            self._files = version
-            self._contexts.clear()
+    def _pickle_together(self, piece: Piece) -> tuple[list[Call], dict[int, Exception]]:
+        size = len(piece.chunk.items)
+        calls = []
+        failures: dict[int, Exception] = {}
+        step = size if piece.series.has_chunks else 1
+        for start in range(0, size, step):
+            index = piece.first_index + start
+            part = piece if step == size else piece._replace(chunk=piece.chunk.cut(start, start + 1), first_index=index)
+            try:
+                calls.append(self._preparer.pickle_together(part))
+            except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
+                failures |= dict.fromkeys(range(index, index + step), exc)
+        return calls, failures
 
-    def _update_state(self, function: object) -> None:
-        """Send the code and the globals that a call needs, which has just been pickled."""
-        if self._measure != self._state.measure():
-            self._contexts.clear()
-            self._send_state(name_function(function))
-            self._fingerprint = self._define(name_function(function))
-            self._measure = self._state.measure()
-
-    def _find_context(self, function: object, part: Part) -> Context:
-        if part not in self._contexts:
-            self._contexts[part] = self._create_context(function, part, tuple(sorted(self._state.own_modules)))
-        return self._contexts[part]
-
-    def _define(self, name: str) -> bytes:
-        state = self._state
-        if self._initializer is not None:
-            state.add_fingerprint("the initializer", self._initializer.fingerprint)
-        elif self._processes.initializer is not None and "the initializer" not in state.fingerprints:
-            state.digest_value("the initializer", (self._processes.initializer, self._processes.initargs))
-        if self._place.is_fork:
-            state.digest_globals()
-        self._place.find_route(name, state, self._lane.get_run())  # this completes the bundle
-        return self._recorder.define(name, list_dependencies(state, self._place, self._settings), state.generators)
-
-    def _create_context(self, function: object, part: Part, own_modules: tuple[str, ...] | None) -> Context:
-        initializer = None
-        if self._initializer is not None and own_modules is not None:
-            initializer = self._create_context(self._processes.initializer, self._initializer, None)
-        return Context(
-            definition=self._definition,
-            route=self._place.find_route(
-                name_function(function), self._state, self._lane.get_run(), self._files.snapshot
-            ),
-            function=part,
-            fingerprint=self._fingerprint + part.fingerprint,
-            witness=self._place.witness,
-            state=self._state_number,
-            layers=tuple(self._layers),
-            updates=self._files.updates,
-            own_modules=own_modules,
-            initializer=initializer,
-            max_calls_per_child=self._processes.max_calls_per_child,
-        )
-
-    def _send_state(self, name: str) -> None:
-        if self._processes.initializer is None or self._initializer is not None or self._place.is_fork:
-            self._send_layers(name)
-            return
-        check = functools.partial(self._place.check, subject="the initializer")
-        part = self._parts.find(self._pickle_initializer(self._state), check)
-        self._send_layers(name)
-        self._upload(part, MIN_PART_BYTES)
-        self._initializer = part
-
-    def _pickle_initializer(self, state: State) -> bytes:
-        initializer: Any = self._processes.initializer
-        try:
-            return state.pickle_part((functools.partial(initializer, *self._processes.initargs), None)).data
-        except (NeedsThisMachine, ConfigurationError):
-            raise
-        except Exception as exc:  # a fork would not have to pickle it
-            raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
-
-    def _send_layers(self, name: str) -> None:
-        if self._place.is_fork:
-            return
-        try:
-            self._unsent += filter(None, [self._state.take_layer()])
-        except KeyboardInterrupt:
-            self._error = ConfigurationError("the pool was interrupted while it read the globals; create a new one")
-            raise
-        if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
-            self._has_arguments = True
-            step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
-            self._place.check(step, "the command line")
-            self._unsent.append(Layer(step, ["sys.argv"], []))
-        self.count_processes()  # nothing is sent without both consents
-        self._place.find_route(name, self._state, self._lane.get_run())  # nor are the globals of a withheld module
-        if variables := self._place.release_variables(self._state):
-            self._unsent.insert(0, variables)  # modules read them on import
-        for layer in self._unsent:
-            self._place.announce(layer, self._state)
-        self._upload_layers()
-
-    def _upload_layers(self) -> None:
-        """Upload the unsent layers as one part, or separately if joining them would copy a large one."""
-        while self._unsent:
-            count = len(self._unsent)
-            if sum(len(layer.data) for layer in self._unsent) > MAX_COPIED_BYTES:
-                count = 1
-            part = self._parts.find(b"".join(layer.data for layer in self._unsent[:count]), lambda _: None)
-            self._upload(part, _MAX_INLINE_LAYER_BYTES)
-            self._layers.append(part)
-            del self._unsent[:count]
-
-    def _share(self, parts: Sequence[Part], *, is_full: bool) -> int:
-        """Upload those of a call's large parts that should not travel with it, and return the size of the others."""
-        size_bytes = 0
-        for part in parts:
-            if part.inline_bytes >= MIN_PART_BYTES:
-                self._upload(part, 0 if part.is_used or is_full else MAX_INLINE_PART_BYTES)
-                part.is_used = True
-                size_bytes += part.inline_bytes
-        return size_bytes
-
-    def _upload(self, part: Part, max_inline_bytes: int) -> None:
-        if isinstance(part.source, bytes) and len(part.source) > max_inline_bytes:
-            if self._fallback.local is not None:
-                self._fallback.local.copies.add(part, part.source)
-            run = self._lane.get_run()
-            ref = upload_pickle(run.client, run.job, part.source)
-            part.source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
+    def _stay_here(self, subject: str, reason: NeedsThisMachine | ConfigurationError) -> None:
+        """Give all later calls to the own lane, or raise the reason if that is not allowed."""
+        assert self._sender is not None  # noqa: S101
+        may_stay = self._pool.placement.falls_back and not self._sender.is_refused
+        if isinstance(reason, ConfigurationError) and not may_stay:
+            self._error = reason  # a later call would lack the globals that were refused
+            raise reason
+        self.starts_here = True
+        NOTICES.add(explain_error(subject, reason))
+        if not self.own.uses_loky:
+            self.own.wake()
 
 
-def _start_job(place: OtherMachines | ThisMachine) -> Dispatcher:
-    return Dispatcher(place, functools.partial(_open_session, place))
+class _Holder:
+    """The keeper of a pool's globals, for as long as calls may need them. It outlives its core.
+
+    Attributes:
+        is_needed: The pool may get further calls.
+    """
+
+    def __init__(
+        self, lock: threading.RLock, program: Globals, user: Sender | HelperLane | None, placement: Placement
+    ) -> None:
+        self._lock: Final = lock
+        self._user: Final = user
+        self._counts_time: Final = placement is Placement.WORKERS
+        self._busy_at: float | None = None
+        self.hold(program)
+
+    def hold(self, program: Globals) -> None:
+        self._program = program
+        self.is_needed = True
+
+    def note_busy(self) -> None:
+        self._busy_at = self._busy_at or time.monotonic()
+
+    def note_idle(self) -> None:
+        busy_at = self._busy_at
+        self._busy_at = None
+        if busy_at is not None and self._counts_time:
+            POOLS.waited_s += time.monotonic() - busy_at
+        # A submission may be waiting for a worker, and then does this itself.
+        if not self.is_needed and self._lock.acquire(blocking=False):
+            try:
+                if not self.is_needed:
+                    self._program.release()
+                    if self._user is not None:
+                        self._user.release()
+            finally:
+                self._lock.release()
 
 
-def _start_local_job(recorder: Recorder, place: ThisMachine) -> JobLane:
-    return JobLane(place, _start_job(place), recorder, {})
+def _omit_display_lock(processes: Processes) -> Processes:
+    """Return a pool's arguments for workers. They need no initializer that only guards tqdm's display."""
+    if getattr(processes.initializer, "__qualname__", None) == "tqdm.set_lock":
+        return attrs.evolve(processes, initializer=None, initargs=())
+    return processes
 
 
-def _open_session(place: OtherMachines | ThisMachine, resources: ExitStack) -> Session:
-    session = open_session(place, place.job_options, (), _name_program(), resources)
-    return attrs.evolve(session, router=None)  # each call already has its route
+def _choose_size(processes: Processes, standard_size: int) -> int:
+    if processes.max_workers is None and os.environ.get(PROCESSES_VARIABLE):
+        return int(load("swarm.pool.swarms").count_processes(None, os.environ))
+    return standard_size
 
 
-@functools.cache
-def _name_program() -> str:
-    return name_module(vars(sys.modules["__main__"]))
+def _close_soon(scheduler: Scheduler, holder: _Holder) -> None:
+    holder.is_needed = False
+    scheduler.close_soon()
 
 
-def name_function(function: Any) -> str:
-    """Return the name under which screens show a callable. Libraries often wrap the program's function in an object."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    if not hasattr(function, "__qualname__"):
-        attributes = getattr(function, "__dict__", {}).values()
-        function = next(filter(inspect.isroutine, attributes), type(function))
-    module = getattr(function, "__module__", None) or "builtins"
-    name = re.sub(r"<\w+>\.|[<>]", "", function.__qualname__)
-    return f"{_name_program() if module == '__main__' else module}.{name}"
-
-
-def _finish_at_exit() -> None:
+def _finish_at_exit(*, has_threads: bool = True) -> None:
+    """End the pools. While other threads may still use one that needs no job, it is left open, as a standard one is."""
     is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
-    jobs = list(_jobs.items())
-    for scheduler, is_awaited in jobs:
+    ending = [
+        (scheduler, one.is_awaited)
+        for scheduler, one in list(_schedulers.items())
+        if one.is_awaited or one.has_job or not has_threads
+    ]
+    for scheduler, is_awaited in ending:
+        del _schedulers[scheduler]
         if is_interrupted or not is_awaited:
             scheduler.terminate()
-    for scheduler, _ in jobs:
+    for scheduler, _ in ending:
         scheduler.close()
         scheduler.wait()
 
 
-# This runs before the dispatcher's hook, which knows only the calls that have become tasks.
+@functools.cache
+def _register_exit_again() -> None:
+    """Run our hook before that of the dispatcher, which knows only the calls that have become tasks."""
+    threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
+
+
 threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
-os.register_at_fork(after_in_child=_jobs.clear)
+atexit.register(_finish_at_exit, has_threads=False)
+os.register_at_fork(after_in_child=_schedulers.clear)

@@ -15,12 +15,12 @@ from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
 from swarm.dropin.core import Core
-from swarm.dropin.guest.runner import is_child
-from swarm.dropin.lanes.calls import FutureReceiver, Invocation, Receiver, Series
+from swarm.dropin.guest.layers import is_child
+from swarm.dropin.guest.own import Chunk
+from swarm.dropin.lanes.calls import FutureReceiver, Receiver, Series
 from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.pool.swarms import Processes
+from swarm.pool.processes import Processes
 
 __all__: list[str] = []
 
@@ -38,8 +38,8 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
     It takes the arguments of the standard class, and these of ``Pool``: ``client``, ``name``, ``labels``,
     ``trusted_only``, ``acceptance``, ``reward``, ``budget`` and ``settle``. It also takes ``env``, the names of
     environment variables to send, ``read``, the paths that calls may only read, ``files``, those that they may also
-    write, ``resume``, which reuses the previous run's results, and ``trust_results``, which unpickles results and uses
-    only trusted workers.
+    write, ``resume``, which reuses the previous run's results, ``trust_results``, which unpickles results and uses
+    only trusted workers, and ``with_local``, which is True for ``--with-local`` and False for ``--no-local``.
 
     Example:
         ::
@@ -58,7 +58,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         max_tasks_per_child: int | None = None,
         **options: Any,
     ) -> None:
-        # The base class starts no process until it gets a call, which happens only if that needs this machine.
+        # The base class starts no process until it gets a call, which happens only in a process that runs calls.
         initargs = tuple(initargs)
         super().__init__(max_workers, mp_context, initializer, initargs, max_tasks_per_child=max_tasks_per_child)
         processes = Processes(
@@ -68,18 +68,21 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             initargs=initargs,
             max_calls_per_child=max_tasks_per_child,
         )
-        self._open_core: Final = functools.partial(Core, processes, parse_options(**options), is_awaited=True)
+        size: int = vars(self)["_max_workers"]
+        self._open_core: Final = functools.partial(Core, processes, parse_options(**options), size, is_awaited=True)
         self._core_lock: Final = threading.Lock()
         self._core: Core | None = None
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule ``fn(*args, **kwargs)``, and return a future for its result."""
-        if (core := self._get_core()) is not None:
-            receiver = FutureReceiver(core.scheduler.cancel_unwanted)
-            with contextlib.suppress(NeedsThisMachine):
-                core.submit([(fn, args, kwargs)], receiver)
-                return receiver.future
-        return super().submit(fn, *args, **kwargs)
+        if (core := self._get_core()) is None:
+            return super().submit(fn, *args, **kwargs)
+        receiver = FutureReceiver(core.scheduler.cancel_unwanted)
+        if core.shortcut.submit((fn, args, kwargs), functools.partial(receiver.finish, 0)):
+            receiver.start()
+        else:
+            core.submit(Chunk([(fn, args, kwargs)]), receiver)
+        return receiver.future
 
     def map(
         self,
@@ -90,6 +93,8 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         buffersize: int | None = None,
     ) -> Iterator[T]:
         """Return an iterator like ``map(fn, *iterables)``. Short calls are grouped, unless ``chunksize`` exceeds 1."""
+        if (core := self._get_core()) is None:
+            return super().map(fn, *iterables, timeout=timeout, chunksize=chunksize)
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
         if buffersize is not None and not isinstance(buffersize, int):
@@ -98,12 +103,18 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             raise ValueError("buffersize must be None or > 0")
         is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
         count = MapCount()
-        series = Series(has_chunksize=chunksize > 1, has_chunks=chunksize > 1, is_frozen=is_frozen, key=count)
-        mapping = _Map(self, fn, series, timeout)
+        series = Series(
+            has_chunksize=chunksize > 1,
+            has_chunks=chunksize > 1,
+            is_frozen=is_frozen,
+            key=count,
+        )
+        mapping = _Map(core, fn, series, timeout)
         rows = zip(*iterables, strict=False)
         chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
-        for chunk in itertools.islice(chunks, buffersize):
-            mapping.submit(chunk)
+        with core.scheduler.hold() if is_frozen else contextlib.nullcontext():
+            for chunk in itertools.islice(chunks, buffersize):
+                mapping.submit(chunk)
         if buffersize is None:
             count.size = series.count
         mapping.series.pickler = None  # it holds the last arguments
@@ -126,6 +137,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         with self._core_lock:
             if self._core is None:
                 self._core = self._open_core()
+                self._processes = _Processes(self._core.own.by_pid)
             return self._core
 
     def _force_shutdown(self, operation: str) -> None:
@@ -135,20 +147,37 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         super()._force_shutdown(operation)  # type: ignore[misc]
 
 
+class _Processes(collections.UserDict[int, Any]):
+    """A view of a changing dictionary, whose iterators use a copy. A program may end processes while it iterates."""
+
+    def __init__(self, by_pid: dict[int, Any]) -> None:
+        self.data = by_pid
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self.data.copy())
+
+    def values(self) -> Any:
+        return self.data.copy().values()
+
+    def items(self) -> Any:
+        return self.data.copy().items()
+
+    def copy(self) -> Any:
+        return self.data.copy()
+
+
 class _Map:
     """The calls of one ``map``. A future for each would take more time and memory than a short call."""
 
-    def __init__(self, pool: ProcessPoolExecutor, function: Any, series: Series, timeout_s: float | None) -> None:
+    def __init__(self, core: Core, function: Any, series: Series, timeout_s: float | None) -> None:
         arrivals: queue.SimpleQueue[tuple[int, bool, Any]] = queue.SimpleQueue()
         self.series: Final = series
-        self._pool: Final = pool
+        self._core: Final = core
         self._function: Final = function
         self._deadline: Final = None if timeout_s is None else time.monotonic() + timeout_s
         self._arrivals: Final = arrivals
         self._receiver: Final = Receiver(lambda *outcome: arrivals.put(outcome))
         self._early: Final[dict[int, tuple[bool, Any]]] = {}
-        #: The chunks that need this machine. They follow all others.
-        self._fallbacks: Final[collections.deque[Future[list[Any]]]] = collections.deque()
 
     def choose_slice(self, chunksize: int) -> int:
         if self.series.has_chunks or not self.series.is_frozen:
@@ -156,31 +185,27 @@ class _Map:
         return min(_MAX_SLICE, 1 + self.series.count // 8)
 
     def submit(self, chunk: Any) -> None:
-        if (core := self._pool._get_core()) is not None:
-            calls: list[Invocation] = [(self._function, args, {}) for args in chunk]
-            with contextlib.suppress(NeedsThisMachine):
-                core.submit(calls, self._receiver, self.series, self.series.count)
+        series = self.series
+        for offset, args in enumerate(chunk):
+            finish = functools.partial(self._receiver.finish, series.count)
+            if series.has_chunks or not self._core.shortcut.submit((self._function, args, {}), finish):
+                self._core.submit(
+                    Chunk(chunk[offset:], self._function, is_starred=True), self._receiver, series, series.count
+                )
                 return
-        for rows in [chunk] if self.series.has_chunks else zip(chunk):
-            self._fallbacks.append(self._pool.submit(process._process_chunk, self._function, rows))
+            series.count += 1
 
     def iterate(self, chunks: Iterator[Any], chunksize: int) -> Iterator[Any]:
         """Yield the results, and submit one of the remaining chunks for each one that is read."""
         index = 0
         try:
-            while index < self.series.count or self._fallbacks:
+            while index < self.series.count:
                 if index % chunksize == 0 and (chunk := next(chunks, None)):
                     self.submit(chunk)
-                if index < self.series.count:
-                    yield self._take(index)
-                    index += 1
-                else:
-                    yield from self._fallbacks[0].result(self._get_remaining_s())
-                    self._fallbacks.popleft()
+                yield self._take(index)
+                index += 1
         finally:
             self._receiver.withdraw()
-            for future in self._fallbacks:
-                future.cancel()
 
     def _take(self, index: int) -> Any:
         while index not in self._early:

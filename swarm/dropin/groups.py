@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import collections
 import itertools
-import statistics
+import math
+from collections.abc import Iterable
 from typing import Final
 
 import attrs
 
-from swarm.content.call_values import MAX_VALUE_BYTES
-from swarm.dropin.lanes.base import Group, Lane
+from swarm.content.scalars import MAX_VALUE_BYTES
+from swarm.dropin.lanes.base import Group
 from swarm.dropin.lanes.calls import Call
-from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, Part
+from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, MIN_PART_BYTES, Part
 
 __all__: list[str] = []
 
@@ -21,13 +22,19 @@ _OVERRUN: Final = 1.5
 #: Sizes follow the median of this many tasks, which a slow worker or a new process does not move.
 _SAMPLES: Final = 15
 _MAX_CALLS: Final = 4000
-#: A process may idle for a round trip or two after each task.
-_ROUND_TRIPS_PER_GROUP: Final = 80
+#: A process may idle for a round trip after each task.
+_ROUND_TRIPS_PER_GROUP: Final = 20
 _MIN_GROUP_S: Final = 0.1
 _MAX_GROUP_S: Final = 5.0
+#: A task costs the root and the program about this long, so spreading less work than that gains nothing.
+_TASK_S: Final = 0.015
+#: Without workers, the own lane cuts a chunk only so that a crash loses no more than this.
+_OWN_GROUP_S: Final = 1.0
+#: Each group carries its function again. For each byte of that, it should run for this long.
+_OWN_S_PER_BYTE: Final = 1e-7
 #: A few quick calls say little about the others, so each result adds only this many to a group.
 _GROWTH: Final = 4
-#: Groups stop shrinking at two round trips, or at this many calls if that is less.
+#: Groups stop shrinking at one round trip, or at this many calls if that is less.
 _LAST_CALLS: Final = 8
 
 
@@ -36,6 +43,7 @@ class Pace:
     """The recent duration of one function's calls, and the largest group that its results justify."""
 
     call_s: float = 0.0
+    last_s: float = 0.0
     max_calls: int = 1
     has_only_failed: bool = False
     _samples: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=_SAMPLES))
@@ -43,38 +51,71 @@ class Pace:
     def record(self, sent: int, ran: int, took_s: float | None) -> None:
         if took_s:
             self._samples.append(took_s / ran)
-            self.call_s = statistics.median_low(self._samples)
+            self.call_s = sorted(self._samples)[(len(self._samples) - 1) // 2]
+            self.last_s = took_s / ran
         self.has_only_failed = not self.call_s
         self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, self.max_calls + _GROWTH * ran)
 
-    def choose_size(self, waiting: float, processes: int, round_trip_s: float) -> int:
-        """Return the size of the next group. The last ones shrink, so that all processes finish together."""
+    def choose_size(self, waiting: float, processes: int, round_trip_s: float, idle: int = 0) -> int:
+        """Return the size of the next group. The last ones shrink, so that all processes finish together.
+
+        Args:
+            waiting: The number of calls.
+            processes: The number of the processes that share them.
+            round_trip_s: See ``Lane``.
+            idle: The number of those processes that have no group.
+        """
         if not self.call_s:
             return 1
+        if idle > 0 and waiting / idle * self.call_s <= _MIN_GROUP_S + round_trip_s:  # a small map takes one round trip
+            return min(self.max_calls, max(math.ceil(waiting / idle), round(_TASK_S / self.call_s)))
         group_s = min(_MAX_GROUP_S, max(_MIN_GROUP_S, _ROUND_TRIPS_PER_GROUP * round_trip_s))
-        share = max(waiting / (_OVERRUN * processes), min(_LAST_CALLS, 2 * round_trip_s / self.call_s))
+        share = max(waiting / (_OVERRUN * processes), min(_LAST_CALLS, round_trip_s / self.call_s))
         return max(1, round(min(self.max_calls, group_s / self.call_s, share)))
 
 
-def take_group(waiting: collections.deque[Call], pace: Pace, lane: Lane) -> Group:
-    """Remove the first waiting calls, and return them as a group for a lane."""
-    first = waiting[0]
-    size = len(waiting)
-    room_bytes = MAX_VALUE_BYTES // 2
+def take_own_group(waiting: collections.deque[Call], pace: Pace, processes: int | None) -> Group:
+    """Remove the first waiting calls, and return them as a group for the own lane.
+
+    A group has calls of only one chunk, so no call waits for more than it would in a standard pool.
+
+    Args:
+        waiting: The calls.
+        pace: That of their function on the own lane.
+        processes: The number of processes on all lanes, or None if no workers can help.
+    """
+    first = waiting.popleft()
+    if first.context.function is None or not (waiting and _shares_chunk(first, waiting[0])):
+        return Group([first], None)
+    size = math.inf
+    limit_s = None
     if not first.is_fixed:
-        size = pace.choose_size(size, lane.size, lane.round_trip_s)
-        room_bytes = MAX_INLINE_PART_BYTES * 3 // 4
-        if pace.has_only_failed:  # one more failure then ends a whole chunk
-            size = len(list(itertools.takewhile(lambda call: call.chunk == first.chunk, waiting)))
-    calls: list[Call] = []
-    uploads: set[Part] = set()
-    for call in itertools.islice(waiting, size):
-        room_bytes -= call.size_bytes
-        if call.parts:
-            uploads.update(part for part in call.parts if not part.inline_bytes)
-        if calls and (room_bytes < 0 or len(uploads) > MAX_PARTS or not can_join(first, call)):
-            break
-        calls.append(call)
+        min_s = _OWN_S_PER_BYTE * sum(part.size_bytes for part in (first.context.function, *first.parts))
+        limit_s = max(min_s, _OWN_GROUP_S if processes is None else _MIN_GROUP_S)
+        if call_s := max(pace.call_s, pace.last_s):
+            share = math.inf if processes is None else len(waiting) / (_OVERRUN * processes)
+            size = max(min_s / call_s, min(limit_s / call_s, max(share, _TASK_S / call_s)))
+        elif processes is not None and min_s < _MIN_GROUP_S:
+            size = 1
+    calls = [first]
+    while waiting and len(calls) + 1 <= size and _shares_chunk(first, waiting[0]):
+        calls.append(waiting.popleft())
+    return Group(calls, limit_s and _OVERRUN * limit_s)
+
+
+def _shares_chunk(first: Call, other: Call) -> bool:
+    return first.chunk == other.chunk and first.context.function is other.context.function and other.is_wanted
+
+
+def take_group(waiting: collections.deque[Call], pace: Pace, size: int) -> Group:
+    """Remove the first waiting calls, and return them as a group for workers.
+
+    The group has up to ``size`` calls, unless the program has chosen its size.
+    """
+    first = waiting[0]
+    if pace.has_only_failed:  # one more failure then ends a whole chunk
+        size = len(list(itertools.takewhile(lambda call: call.chunk == first.chunk, waiting)))
+    calls = _select(waiting, size)
     for _ in calls:
         waiting.popleft()
     if first.is_fixed:
@@ -82,7 +123,34 @@ def take_group(waiting: collections.deque[Call], pace: Pace, lane: Lane) -> Grou
     return Group(calls, max(_MIN_GROUP_S, _OVERRUN * len(calls) * pace.call_s))
 
 
+def take_last_group(waiting: collections.deque[Call]) -> Group:
+    """Remove the last waiting call, or its chunk if the program has chosen that, and return it as a group."""
+    calls = _select(reversed(waiting), 1)
+    for _ in calls:
+        waiting.pop()
+    return Group(calls[::-1], None)
+
+
+def _select(candidates: Iterable[Call], size: int) -> list[Call]:
+    """Return the first candidates, as far as they fit in one task."""
+    calls: list[Call] = []
+    uploads: set[Part] = set()
+    size_bytes = 0
+    for call in candidates:
+        size_bytes += call.size_bytes
+        uploads.update(part for part in call.parts if part.size_bytes >= MIN_PART_BYTES)
+        if calls:
+            max_bytes = MAX_VALUE_BYTES // 2 if calls[0].is_fixed else MAX_INLINE_PART_BYTES * 3 // 4
+            is_full = len(calls) >= size and not calls[0].is_fixed
+            if is_full or size_bytes > max_bytes or len(uploads) > MAX_PARTS or not can_join(calls[0], call):
+                break
+        calls.append(call)
+    return calls
+
+
 def can_join(first: Call, other: Call) -> bool:
     if first.is_alone or other.is_alone or first.context is not other.context or not other.is_wanted:
+        return False
+    if other.is_staying:
         return False
     return first.chunk == other.chunk or not (first.is_fixed or other.is_fixed)

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import textwrap
 from typing import Final
 
 from swarm.content.environment import Kind
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.errors import SwarmError
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
 
 MAX_LISTED: Final = 10
+_WIDTH: Final = 79
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
+WAIT_HINT: Final = "To start on this machine without waiting, use: swarm python --with-local"
 VARIABLE_HINT: Final = "To send a variable, use swarm python --env NAME, or env=[NAME]."
 _FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
 NOTICES: Final = Notices(
@@ -24,3 +29,27 @@ NOTICES: Final = Notices(
         Kind.WRITTEN: _FILES_HINT,
     }
 )
+
+
+def wrap_notice(text: str) -> str:
+    return textwrap.fill(text, _WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def explain_stay(subject: str, reason: str, remedy: str = "") -> str:
+    """Return the notice for calls that run on this machine. The further lines of the reason are its details."""
+    first, *details = reason.splitlines()
+    sentence = f"{subject} runs on this machine, because {first}{'' if details else '.'}"
+    lines = [wrap_notice(sentence)]
+    for line in details:
+        lines.append(textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
+    return "\n".join(filter(None, (*lines, *map(wrap_notice, remedy.splitlines()))))
+
+
+def explain_error(subject: str, error: BaseException) -> str:
+    """Return the notice for calls that run on this machine because they cannot be sent."""
+    if isinstance(error, NeedsThisMachine):
+        return f"{subject} runs on this machine, because its pool uses {error}."
+    if not isinstance(error, SwarmError):
+        return explain_stay(subject, f"workers cannot help:\n{error!r}")
+    remedies = [line for line in (error.hint or "").splitlines() if line != LOCAL_HINT]
+    return explain_stay(subject, f"workers cannot help:\n{error}", textwrap.indent("\n".join(remedies), "  "))

@@ -6,32 +6,35 @@ those is replaced, so ``map``, ``imap``, ``apply_async`` and the others are the 
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import inspect
 import logging
 import multiprocessing
 import multiprocessing.pool
+import os
 import threading
 import weakref
-from collections.abc import Callable, Iterable
-from concurrent.futures.process import _RemoteTraceback
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import SimpleNamespace
 from typing import Any, Final
 
 from swarm.dropin.core import Core
-from swarm.dropin.guest.runner import is_child
-from swarm.dropin.lanes.calls import ChunkReceiver, Invocation, Receiver, Series
+from swarm.dropin.guest.layers import is_child
+from swarm.dropin.guest.own import Chunk
+from swarm.dropin.lanes.calls import ChunkReceiver, Receiver, Series
 from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.pool.swarms import Processes
-from swarm.process.platform import count_cores
+from swarm.pool.processes import Processes
 
 __all__: list[str] = []
 
 #: ``imap`` reads this many tasks ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
+_STANDARD_ARGUMENTS: Final = ("processes", "initializer", "initargs", "maxtasksperchild", "context")
 _standard: Any = multiprocessing.pool
 
 #: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
@@ -42,6 +45,14 @@ class Pool(multiprocessing.pool.Pool):
     """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
 
     _state = TERMINATE
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        """Create a standard pool in a process that runs calls, so that it stays on that machine."""
+        if not is_child():
+            return object.__new__(cls)
+        pool = object.__new__(_standard.Pool)
+        pool.__init__(*args, **{name: value for name, value in kwargs.items() if name in _STANDARD_ARGUMENTS})
+        return pool
 
     def __init__(
         self,
@@ -58,7 +69,7 @@ class Pool(multiprocessing.pool.Pool):
             raise ValueError("maxtasksperchild must be a positive int or None")
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
-        self._processes: Final = processes or count_cores()
+        self._processes: Final = processes or getattr(os, "process_cpu_count", os.cpu_count)() or 1
         self._arguments: Final = Processes(
             max_workers=processes and int(processes),
             context=context or multiprocessing.get_context(),
@@ -69,26 +80,31 @@ class Pool(multiprocessing.pool.Pool):
         self._cache: Final[dict[int, Any]] = {}
         self._taskqueue: Final = SimpleNamespace(put=functools.partial(Pool._put, weakref.proxy(self)))
         #: Guards the following attributes.
-        self._changed: Final = threading.Condition()
+        self._counting: Final = threading.RLock()
+        self._changed: Final = threading.Condition(self._counting)
         self._unfinished = 0
         self._feeders = 0
-        self._fallback: Any = None
         self._delivering: Final = threading.RLock()
-        self._core: Final = None if is_child() else Core(self._arguments, parse_options(**options), is_awaited=False)
+        self._core: Final = Core(
+            self._arguments, parse_options(**options), int(self._processes), is_awaited=False, is_pool=True
+        )
         #: The series of the ``map`` that a thread is submitting.
         self._mapping: Final = threading.local()
         self._is_unused = True
         self._state = RUN
-        if self._core is None or not self._core.accepts_initializer():
-            self._get_fallback()
+        self._core.check_initializer()
+
+    __new__.__signature__ = inspect.signature(__init__)  # type: ignore[attr-defined]
 
     def __repr__(self) -> str:
         return f"<swarm.multiprocessing.Pool state={self._state} pool_size={self._processes}>"
 
     @property
-    def _pool(self) -> range:
+    def _pool(self) -> Sequence[Any]:
         """The base class chooses the size of its chunks from the length of this."""
-        return range(self._processes if self._core is None or self._fallback else self._core.count_processes())
+        count = self._core.count_processes()
+        own = list(self._core.own.by_pid.values())
+        return own if self._core.starts_here and len(own) == count else range(count)
 
     def close(self) -> None:
         """Accept no more calls."""
@@ -101,34 +117,39 @@ class Pool(multiprocessing.pool.Pool):
         with self._changed:
             self._state = TERMINATE
             self._changed.notify_all()
-        if self._fallback is not None:
-            self._fallback.terminate()
-        if self._core is not None:
-            self._core.terminate()
+        self._core.terminate()
 
     def join(self) -> None:
         """Wait for the calls. ``close`` or ``terminate`` must come first."""
         if self._state == RUN:
             raise ValueError("Pool is still running")
         if self._is_unused and self._state == CLOSE and self._arguments.initializer is not None:
-            self._get_fallback()  # workers run an initializer only before a call
+            self._core.own.wake()  # workers run an initializer only before a call
         with self._changed:
             self._changed.wait_for(lambda: not self._unfinished or self._state == TERMINATE)
-        if self._fallback is not None:
-            self._fallback.close()
-            self._fallback.join()
-        if self._core is not None:
-            self._core.close(wait=True)
+        self._core.close(wait=True)
+
+    def map(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
+        """Return ``[func(item) for item in iterable]``."""
+        return self._map(func, iterable, _standard.mapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
+
+    def starmap(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
+        """Return ``[func(*args) for args in iterable]``."""
+        return self._map(func, iterable, _standard.starmapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
 
     def _map_async(self, func: Any, iterable: Any, mapper: Any, chunksize: int | None = None, *callbacks: Any) -> Any:
+        return self._map(func, iterable, mapper, chunksize, *callbacks, may_wait=False)
+
+    def _map(self, func: Any, iterable: Any, *args: Any, may_wait: bool) -> Any:
+        chunksize = args[1]
         if not hasattr(iterable, "__len__"):  # a generator may use this pool too
             iterable = list(iterable)
         is_frozen = type(iterable) in (list, tuple, range)
         count = MapCount()
-        series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, key=count)
+        series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, may_wait=may_wait, key=count)
         self._mapping.series = series
         try:
-            return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]
+            return super()._map_async(func, iterable, *args)  # type: ignore[misc]
         finally:
             count.size = series.count
             vars(self._mapping).clear()
@@ -138,8 +159,9 @@ class Pool(multiprocessing.pool.Pool):
         self._is_unused = False
         if set_length is None:
             series = vars(self._mapping).pop("series", None)
-            for task in tasks:
-                self._submit(task, series)
+            with contextlib.nullcontext() if series is None else self._core.scheduler.hold():
+                for task in tasks:
+                    self._submit(task, series)
         else:
             self._count(1)
             self._count_feeders(1)
@@ -147,10 +169,11 @@ class Pool(multiprocessing.pool.Pool):
 
     def _feed(self, tasks: Iterable[_Task], set_length: Callable[[int], None]) -> None:
         length = 0
-        series = Series()
+        series = Series(may_wait=True)
         for task in tasks:
-            with self._changed:
-                self._changed.wait_for(lambda: self._unfinished < _MAX_UNFINISHED or self._state == TERMINATE)
+            if self._unfinished >= _MAX_UNFINISHED:
+                with self._changed:
+                    self._changed.wait_for(lambda: self._unfinished < _MAX_UNFINISHED or self._state == TERMINATE)
             if self._state == TERMINATE:
                 return
             length += 1
@@ -172,42 +195,23 @@ class Pool(multiprocessing.pool.Pool):
         try:
             if function is _standard._helper_reraises_exception:  # the input's iterator has failed
                 finish(False, args[0])
-            elif not self._submit_to_swarm((function, args, kwargs), series, finish):
-                callbacks = (functools.partial(finish, True), functools.partial(finish, False))
-                self._get_fallback().apply_async(function, args, kwargs, *callbacks)
+            elif function is _standard.mapstar or function is _standard.starmapstar:
+                mapped, items = args[0]
+                chunk = Chunk(items, mapped, is_starred=function is _standard.starmapstar)
+                self._core.submit(chunk, ChunkReceiver(len(items), finish), series)
+            elif not self._core.shortcut.submit((function, args, kwargs), finish):
+                self._core.submit(
+                    Chunk([(function, args, kwargs)]), Receiver(lambda _, *outcome: finish(*outcome)), series
+                )
         except BaseException:
             self._count(-1)
             raise
 
-    def _submit_to_swarm(self, task: Invocation, series: Series | None, finish: Callable[[bool, Any], None]) -> bool:
-        if self._core is None:
-            return False
-        try:
-            calls = _list_calls(*task)
-        except Exception as exc:  # noqa: BLE001 -- the arguments are not iterable, which a standard worker reports
-            finish(False, exc)
-            return True
-        receiver = Receiver(lambda _, is_success, value: finish(is_success, value))
-        if _is_chunk(task[0]):
-            receiver = ChunkReceiver(len(calls), finish)
-        try:
-            self._core.submit(calls, receiver, series)
-        except NeedsThisMachine:
-            return False
-        return True
-
-    def _get_fallback(self) -> Any:
-        with self._changed:
-            if self._fallback is None:
-                given = self._arguments
-                pool = object.__new__(_standard.Pool)  # swarm python has replaced its constructor
-                pool.__init__(
-                    given.max_workers, given.initializer, given.initargs, given.max_calls_per_child, given.context
-                )
-                self._fallback = pool
-            return self._fallback
-
     def _finish(self, key: int, index: int, is_success: bool, value: Any) -> None:
+        if not is_success and isinstance(value, SystemExit):  # it would end the program as if that had succeeded
+            error = BrokenProcessPool(f"a call raised {value!r}")
+            error.__cause__ = value
+            value = error
         if not is_success and isinstance(value.__cause__, _RemoteTraceback):
             object.__setattr__(value, "__cause__", _standard.RemoteTraceback(value.__cause__.tb))  # it may be frozen
         try:
@@ -227,22 +231,11 @@ class Pool(multiprocessing.pool.Pool):
         with self._changed:
             self._feeders += change
             is_complete = self._state == CLOSE and not self._feeders
-        if is_complete and self._core is not None:
+        if is_complete:
             self._core.release()
 
     def _count(self, change: int) -> None:
-        with self._changed:
+        with self._counting:
             self._unfinished += change
-            self._changed.notify_all()
-
-
-def _is_chunk(function: object) -> bool:
-    return function is _standard.mapstar or function is _standard.starmapstar
-
-
-def _list_calls(function: Callable[..., Any], args: Any, kwargs: Any) -> list[Invocation]:
-    """Return the program's own calls in a task of the standard pool."""
-    if not _is_chunk(function):
-        return [(function, tuple(args), {**kwargs})]
-    mapped, items = args[0]
-    return [(mapped, (item,) if function is _standard.mapstar else tuple(item), {}) for item in items]
+            if change < 0 and (not self._unfinished or self._unfinished >= _MAX_UNFINISHED - 1):
+                self._changed.notify_all()

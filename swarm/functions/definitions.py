@@ -7,14 +7,12 @@ import inspect
 import pickle
 import sys
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, TypeVar, overload
 
 import attrs
 
-from swarm.content.calls import MAIN_NAMES
-from swarm.content.locations import Location
+from swarm.content.locations import MAIN_NAMES, Location, locate_in_main, name_module
 from swarm.errors import ConfigurationError
 from swarm.functions.source import read_version
 from swarm.wire import MAX_CALL_RUN_S, MAX_INT, MAX_SLOTS
@@ -64,7 +62,7 @@ class Definition:
         module: str = pickle.whichmodule(owner, name)  # type: ignore[attr-defined]
         if module not in MAIN_NAMES:
             return Location(module, name)
-        return _locate_in_main(get_globals(self.function), name)
+        return locate_in_main(get_globals(self.function), name)
 
     @functools.cached_property
     def name(self) -> str:
@@ -184,23 +182,6 @@ def get_globals(function: Callable[..., Any]) -> Mapping[str, Any]:
     """Return the globals of a function of the main module. Under a profiler, they are not those of ``__main__``."""
     namespace: Mapping[str, Any] | None = getattr(inspect.unwrap(function), "__globals__", None)
     return vars(sys.modules["__main__"]) if namespace is None else namespace
-
-
-def name_module(namespace: Mapping[str, Any]) -> str:
-    """Return the name under which another process imports a module, given its globals."""
-    name = str(namespace.get("__name__"))
-    return _locate_in_main(namespace, "").module if name in MAIN_NAMES else name
-
-
-def _locate_in_main(namespace: Mapping[str, Any], name: str) -> Location:
-    file = Path(namespace.get("__file__") or "").absolute()
-    if not (file.is_file() or file.parent.is_file()):  # the parent of a zipapp's module is the archive
-        return Location("__main__", name)
-    spec = namespace.get("__spec__")
-    if spec is not None and spec.name not in MAIN_NAMES:  # python -m
-        return Location(spec.name, name, file.as_uri())
-    stem = file.parent.stem if file.stem == "__main__" else file.stem
-    return Location(stem, name, file.as_uri(), is_script=True)
 
 
 def _check_options(timeout: object, attempts: object, version: object) -> None:

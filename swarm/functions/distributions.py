@@ -175,12 +175,12 @@ def _list_directory(root: Path) -> tuple[Distribution, ...]:
 @functools.lru_cache
 def _read_directory(root: Path, _modified_ns: int) -> tuple[Distribution, ...]:
     """Read the names of the metadata directories, which is many times faster than ``importlib.metadata``."""
-    directories = list(root.glob("*.dist-info"))
+    suffixes: tuple[str, ...] = (".dist-info",)
     if root.name in SITE_DIRECTORIES:  # elsewhere, it describes a project that is being developed
-        directories += root.glob("*.egg-info")
+        suffixes += (".egg-info",)
     found = []
-    for directory in sorted(directories):
-        name, _, rest = directory.stem.partition("-")
+    for directory in sorted(name for name in os.listdir(root) if name.endswith(suffixes)):
+        name, _, rest = directory.rpartition(".")[0].partition("-")
         if version := rest.partition("-")[0]:
-            found.append(Distribution(normalize_name(name), version, directory))
+            found.append(Distribution(normalize_name(name), version, root / directory))
     return tuple(found)

@@ -14,12 +14,11 @@ from typing import Any, Final
 import attrs
 
 from swarm.content.call_reports import MAX_DEPTH, Raised
-from swarm.content.calls import MAIN_NAMES
+from swarm.content.locations import MAIN_NAMES, name_module
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.errors import UnsupportedValue
 from swarm.executors.tracebacks import list_frames, mask_message, mask_text, read_message
 from swarm.formatting.secrets import is_sensitive_name
-from swarm.functions.definitions import name_module
 from swarm.functions.messages import Privacy
 
 __all__: list[str] = []

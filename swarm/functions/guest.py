@@ -29,6 +29,7 @@ __all__: list[str] = []
 CODE_DIRECTORY: Final = "code"
 #: The program's command line, which a bundle has only if its code reads that.
 ARGUMENTS_FILE: Final = "arguments.json"
+NETWORK_REMEDY: Final = "Sent code has no network, unless the worker grants it. Download first, and pass the data."
 _MAX_CAUSES: Final = 10
 _STANDARD_MODULES: Final = {
     "swarm.dropin.executor": "concurrent.futures",
@@ -124,7 +125,7 @@ def _find_remedy(error: BaseException) -> str | None:
     if isinstance(error, OSError) and error.errno == errno.ENOSPC:
         return "A call's files are kept in its worker's memory until it ends. Write less in each call."
     if isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.ENETUNREACH):
-        return "Sent code has no network, unless the worker grants it. Download first, and pass the data."
+        return NETWORK_REMEDY
     return None
 
 

@@ -6,8 +6,10 @@ Python's own functions are wrapped, so C libraries and subprocesses are not seen
 from __future__ import annotations
 
 import collections
+import contextlib
 import errno
 import glob
+import importlib
 import itertools
 import os
 import pkgutil
@@ -36,7 +38,15 @@ from swarm.content.environment import (
 from swarm.content.layout import find_root
 from swarm.functions.network import NetworkObserver, is_isolated
 from swarm.functions.view import View
-from swarm.functions.wrappers import Wrapper, find_caller, get_package, iter_frames, replace_everywhere, watch_method
+from swarm.functions.wrappers import (
+    SHELL_WORD,
+    Wrapper,
+    find_caller,
+    get_package,
+    iter_frames,
+    replace_everywhere,
+    watch_method,
+)
 
 __all__: list[str] = []
 
@@ -47,6 +57,8 @@ _PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 _MAX_PER_DIRECTORY: Final = 5
+#: The number of a command's arguments, and of the words in each, that may name files.
+_MAX_WORDS: Final = 30
 #: The limit on what a process remembers.
 _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
@@ -108,7 +120,7 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
-            Wrapper(os.system, self._note_error, lambda *_, **__: self._note_copier("subprocess")),
+            Wrapper(os.system, self._note_error, self._note_system),
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
@@ -117,6 +129,9 @@ class Observer:
         if is_isolated():
             wrappers += self._network.install()
         replace_everywhere(wrappers)
+        if self._view is not None:
+            with contextlib.suppress(ImportError):  # Python may have been built without it
+                watch_method(importlib.import_module("_sqlite3"), "connect", self._note_database)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
         watch_method(subprocess.Popen, "__init__", self._note_command)
@@ -314,10 +329,34 @@ class Observer:
         if found is None and self._is_own(find_caller()):
             self._add(Kind.PROGRAM, os.fsdecode(cmd))
 
-    def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **_kwargs: Any) -> None:
+    def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **kwargs: Any) -> None:
         self._note_copier("subprocess")
+        arguments = list(args) if isinstance(args, list | tuple) else [args]
         if not shell:
-            shutil.which(args[0] if isinstance(args, list | tuple) else args)
+            shutil.which(arguments.pop(0))
+        self._note_named_files(arguments, os.fsdecode(kwargs.get("cwd") or ""))
+
+    def _note_system(self, _status: int, command: Any) -> None:
+        self._note_copier("subprocess")
+        self._note_named_files([command], "")
+
+    def _note_named_files(self, arguments: list[Any], directory: str) -> None:
+        """Note the missing files that a command names. Its own attempts to open them cannot be seen."""
+        if self._view is None or not self._is_in_call():
+            return
+        for argument in map(os.fsdecode, arguments[:_MAX_WORDS]):
+            for _, word in (("", argument), *SHELL_WORD.findall(argument)[:_MAX_WORDS]):
+                name = word.strip("'\"")
+                if not name.startswith("-") and ("." in name or "/" in name):
+                    os.path.exists(os.path.join(directory, name))  # the wrapper of os.stat notes it
+
+    def _note_database(self, database: Any, *_args: Any, **_kwargs: Any) -> None:
+        """Note a database that SQLite will create empty or fail to open, although the caller may have it."""
+        path = os.fsdecode(database)
+        if path.startswith("file:"):
+            path = path.removeprefix("file:").partition("?")[0]
+        if self._is_in_call() and path not in ("", ":memory:"):
+            os.path.exists(path)
 
     def _note_variable(self, variables: Any, key: str) -> None:
         name = os.fsdecode(key)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from swarm.functions.definitions import name_module
+from swarm.content.locations import name_module
 
 __all__: list[str] = []
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import os
 import pkgutil
+import re
 import sys
 from collections.abc import Callable, Collection, Iterator
 from types import FrameType, MethodType
@@ -15,6 +16,8 @@ from typing import Any, Final
 
 __all__: list[str] = []
 
+#: A word of a shell's command, and the operator that redirects output to it.
+SHELL_WORD: Final = re.compile(r"""(?:(>>?) *)?('[^']+'|"[^"]+"|[^\s'"=<>|;&()]+)""")
 #: These modules act for their caller. Other standard modules have files of their own, as ``mimetypes`` does.
 _INTERMEDIARIES: Final = frozenset(
     {"_collections_abc", "bz2", "codecs", "collections", "configparser", "dbm", "fileinput", "genericpath", "glob"}
@@ -64,6 +67,25 @@ class Wrapper:
         return pkgutil.resolve_name, (f"{module}:{self.function.__name__}",)
 
 
+class Announcer(Wrapper):
+    """A function that passes its arguments to a callback before it runs."""
+
+    def __init__(self, function: Any, on_call: Callable[..., None]) -> None:
+        super().__init__(function, on_call)
+        self._on_call = on_call
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        try:  # noqa: SIM105 -- calling _notify would double the cost
+            self._on_call(*args, **kwargs)
+        except _UNUSUAL:
+            pass
+        try:
+            return self.function(*args, **kwargs)
+        except BaseException as exc:
+            _hide_frame(exc)
+            raise
+
+
 class MethodWrapper(Wrapper):
     """A method that reports its outcome."""
 
@@ -71,7 +93,7 @@ class MethodWrapper(Wrapper):
         return self if instance is None else MethodType(self, instance)
 
 
-def watch_method(owner: type, name: str, on_call: Callable[..., None]) -> None:
+def watch_method(owner: object, name: str, on_call: Callable[..., None]) -> None:
     method = getattr(owner, name)
 
     @functools.wraps(method)
@@ -108,6 +130,11 @@ def replace_everywhere(wrappers: Collection[Wrapper]) -> None:
         for name, value in list(getattr(module, "__dict__", {}).items()):
             if id(value) in by_function:
                 setattr(module, name, by_function[id(value)])
+    declare_support(wrappers)
+
+
+def declare_support(wrappers: Collection[Wrapper]) -> None:
+    """Add wrappers to the sets in which ``os`` lists the abilities of their functions."""
     for functions in (os.supports_dir_fd, os.supports_effective_ids, os.supports_fd, os.supports_follow_symlinks):
         functions.update(wrapper for wrapper in wrappers if wrapper.function in functions)
 

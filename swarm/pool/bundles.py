@@ -57,7 +57,7 @@ class Bundle:
 
     def __init__(self, function: str, project: Project, upload: Callable[[Path], ContentRef], notices: Notices) -> None:
         self._function = function
-        self._project: Final = project
+        self.project: Final = project
         self._upload: Final = upload
         self._notices: Final = notices
         self._lock: Final = threading.Lock()
@@ -96,7 +96,7 @@ class Bundle:
             self._function = function
             if report is None:
                 return self._review_without_report(result, used)
-            self._notices.check_report(self._function, report, self._project.dependencies)
+            self._notices.check_report(self._function, report, self.project.dependencies)
             lacking = dict(self._compare(report, used))
             if not lacking:
                 return False
@@ -108,17 +108,26 @@ class Bundle:
             self._notices.add_packages(self._function, [one.name for one in lacking], added)
         return False
 
+    def list_packages(self, version: ContentRef) -> frozenset[str]:
+        return self._packages[version]
+
+    def add_packages(self, distributions: Collection[Distribution]) -> bool:
+        """Add optional packages, and return whether ``ref`` now has all of them."""
+        with self._lock:
+            self._add(distributions)
+            return self._packages[self.ref].issuperset(one.name for one in distributions)
+
     def _review_without_report(self, result: Result, used: ContentRef) -> bool:
         if result.status is Status.COMPLETED:
             self._notices.add(
                 "A worker is older than 0.4.0, and cannot say what it lacks or which Python it\n"
                 f"has. This program has {OWN_PYTHON}. To see the workers' versions, run: swarm workers"
             )
-        optional = self._packages[used] - self._project.dependencies.names
+        optional = self._packages[used] - self.project.dependencies.names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
-        if self._packages[self.ref] - self._project.dependencies.names:
-            self.ref = self._send(self._project)
+        if self._packages[self.ref] - self.project.dependencies.names:
+            self.ref = self._send(self.project)
             self._may_add = False
             write_cache_file(self._file, [])
             self._notices.add(
@@ -137,7 +146,7 @@ class Bundle:
                     continue
                 started_at = time.thread_time()
                 self._providers[kind, name] = find_packages(kind, name)
-                differences += find_differences(kind, name, self._project)
+                differences += find_differences(kind, name, self.project)
                 self._comparing_s += time.thread_time() - started_at
             for provider in self._providers[kind, name]:
                 if provider.name not in self._packages[used]:
@@ -155,7 +164,7 @@ class Bundle:
 
     def _add_optional(self) -> Project | None:
         try:
-            return self._project.add_optional(self._optional)
+            return self.project.add_optional(self._optional)
         except ConfigurationError as exc:
             self._may_add = False
             self._notices.add(f"Workers get no further optional packages, because {exc}")

@@ -21,9 +21,10 @@ import msgspec
 
 from swarm.api.references import match_job
 from swarm.content.calls import Call, is_call
+from swarm.content.locations import name_module
 from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
-from swarm.functions.definitions import define_plain, get_definition, name_module
+from swarm.functions.definitions import define_plain, get_definition
 from swarm.model import JobId, TaskId
 from swarm.net.backoff import backoff
 from swarm.net.interruption import ThreadGroup

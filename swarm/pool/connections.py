@@ -41,7 +41,8 @@ def shows_progress() -> bool:
 class PatientClient(Client):
     """A client that never gives up, which would lose the futures of a job that continues when the root is back."""
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
+    def __init__(self, environment: Mapping[str, str], *, is_optional: bool = False) -> None:
+        self._consequence = "Calls run on this machine meanwhile" if is_optional else "The pool will wait for it"
         profile = read_profile(environment)
         super().__init__(profile.url, profile.key, patience_s=math.inf, roots_file=roots_path(environment))
         self._warned_at = -math.inf
@@ -49,5 +50,5 @@ class PatientClient(Client):
     def _wait_to_retry(self, delay_s: float) -> None:
         if delay_s >= MAX_RETRY_DELAY_S and time.monotonic() - self._warned_at > WARNING_INTERVAL_S:
             self._warned_at = time.monotonic()
-            _log.warning("The root at %s is unavailable or busy. The pool will wait for it.", self.url)
+            _log.warning("The root at %s is unavailable or busy. %s.", self.url, self._consequence)
         super()._wait_to_retry(delay_s)

@@ -194,6 +194,10 @@ class Dispatcher:
         """Cancel the unfinished calls, and stop."""
         self._stop(None)
 
+    def ignore_at_exit(self) -> None:
+        """Keep the program from waiting for the job when it ends."""
+        _running.discard(self)
+
     def disown(self) -> None:
         """Leave the job to the parent of this forked process."""
         _inherited.append(self)

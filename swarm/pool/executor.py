@@ -18,8 +18,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from swarm.content.call_values import InputFile
+from swarm.content.locations import name_module
 from swarm.errors import ConfigurationError, TaskError
-from swarm.functions.definitions import define_plain, get_definition, name_module
+from swarm.functions.definitions import define_plain, get_definition
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, Settle, TaskId
 from swarm.pool.calls import CallBuilder, unwrap_call
@@ -28,9 +29,9 @@ from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.mapping import start_map
 from swarm.pool.notices import Notices
+from swarm.pool.processes import Processes, close_in_process
 from swarm.pool.swarms import (
     LocalSwarm,
-    Processes,
     SharedSwarm,
     check_not_importing,
     count_processes,
@@ -368,11 +369,6 @@ class Pool(Executor):
             if self._collector is None:
                 self._collector = Collector(swarm)
             return self._collector
-
-
-def close_in_process(pid: int, close: Callable[[], None]) -> None:
-    if pid == os.getpid():
-        close()
 
 
 def _reset_pools() -> None:

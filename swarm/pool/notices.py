@@ -15,7 +15,7 @@ from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, 
 from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.secrets import is_credential_name
-from swarm.formatting.terminal import escape_text
+from swarm.formatting.terminal import escape_line, escape_text
 from swarm.privacy.files import find_secret_files
 
 if TYPE_CHECKING:
@@ -112,18 +112,31 @@ class Notices:
             if names:
                 self._add_difference(function, kind, names)
 
+    def describe_difference(self, kind: Kind, name: str) -> tuple[str, str]:
+        """Return a clause that says what a call has done, with the name on its own line, and the remedy."""
+        return f"it {_describe_action(kind)}\n{escape_line(name)}", self._find_remedy(kind, escape_line(name))
+
     def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
-        action, remedy = _TEXTS[kind]
-        ending = ", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":"
-        remedy = self._remedies.get(kind, remedy)
-        if "{path}" in remedy:
-            path = shell.quote(_choose_shared_path(names[0]))
-            remedy = remedy.format(path=path)
-            if names[0].startswith((TEMPORARY, f"{tempfile.gettempdir()}/")):
-                remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory instead."
-            else:
-                self.suggested_paths[path].add(kind)
-        self.add(f"{format_list(f'{function}() {action}{ending}', names)}\n{remedy}")
+        if "{path}" in self._remedies.get(kind, "") and not _is_temporary(names[0]):
+            self.suggested_paths[shell.quote(_choose_shared_path(names[0]))].add(kind)
+        self.add(f"{format_list(f'{function}() {_describe_action(kind)}', names)}\n{self._find_remedy(kind, names[0])}")
+
+    def _find_remedy(self, kind: Kind, name: str) -> str:
+        remedy = self._remedies.get(kind, _TEXTS[kind][1])
+        if "{path}" not in remedy:
+            return remedy
+        remedy = remedy.format(path=shell.quote(_choose_shared_path(name)))
+        if _is_temporary(name):
+            remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory, and send it."
+        return remedy
+
+
+def _describe_action(kind: Kind) -> str:
+    return _TEXTS[kind][0] + (", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":")
+
+
+def _is_temporary(name: str) -> bool:
+    return name.startswith((TEMPORARY, f"{tempfile.gettempdir()}/"))
 
 
 def _choose_shared_path(name: str) -> str:

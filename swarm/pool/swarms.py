@@ -11,13 +11,13 @@ import os
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from multiprocessing.context import BaseContext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from swarm.content.calls import MAIN_NAMES, LocalCall
+from swarm.content.calls import LocalCall
+from swarm.content.locations import MAIN_NAMES
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.functions.definitions import Definition
 from swarm.functions.launchers import EXIT_TIMEOUT_S
@@ -29,6 +29,7 @@ from swarm.model import Cid
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
 from swarm.pool.notices import warn_of_secrets
+from swarm.pool.processes import BROKER, PROCESSES_VARIABLE, Processes
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
 from swarm.pool.sent_code import Router
 from swarm.pool.starter import Ending, Starter
@@ -46,31 +47,12 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-_PROCESSES_VARIABLE: Final = "SWARM_PROCESSES"
-
 _log = logging.getLogger("swarm.pool")
-_connections: Any = None
 
 
 def get_connections() -> Any:
-    """Return ``swarm.pool.connections``, or the proxy that has replaced it."""
-    return _connections or importlib.import_module("swarm.pool.connections")
-
-
-def replace_connections(proxy: object) -> None:
-    global _connections  # noqa: PLW0603 -- it is set once, before the program starts
-    _connections = proxy
-
-
-@attrs.frozen(kw_only=True)
-class Processes:
-    """The arguments that a pool shares with ``ProcessPoolExecutor``."""
-
-    max_workers: int | None
-    context: BaseContext | None
-    initializer: Callable[..., object] | None
-    initargs: Sequence[Any]
-    max_calls_per_child: int | None = None
+    """Return ``swarm.pool.connections``, or the proxy that replaces it under ``swarm python``."""
+    return BROKER[0]() if BROKER else importlib.import_module("swarm.pool.connections")
 
 
 @attrs.frozen
@@ -96,6 +78,8 @@ class SharedSwarm:
     first_response_s: float | None = FIRST_RESPONSE_S
     ends_with_program = False
     is_drop_in = False
+    #: The program runs the calls itself while they would wait.
+    is_sharing = False
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
@@ -281,7 +265,9 @@ def open_session(
     resources.callback(has_heartbeat.wait, CANCEL_TIMEOUT_S)  # the first one tells the root when to delete the job
     has_router = swarm.route_class.is_offered and not swarm.is_drop_in
     router = Router(client, run.job, options, included) if has_router else None
-    watcher = Watcher(client, run.job, options.labels, get_connections().shows_progress)
+    watcher = Watcher(
+        client, run.job, options.labels, get_connections().shows_progress, reports_waits=not swarm.is_sharing
+    )
     return Session(run, TaskBuilder(client, run.job, options), watcher, router)
 
 
@@ -328,9 +314,9 @@ def count_processes(max_workers: int | None, environment: Mapping[str, str]) -> 
         if max_workers > MAX_SLOTS:
             _log.warning("The local swarm runs at most %d calls at once, not %d.", MAX_SLOTS, max_workers)
         return min(max_workers, MAX_SLOTS)
-    text = environment.get(_PROCESSES_VARIABLE, "").strip()
+    text = environment.get(PROCESSES_VARIABLE, "").strip()
     if not text:
         return min(count_cores(), MAX_SLOTS)
     if not text.isdecimal() or not 1 <= int(text) <= MAX_SLOTS:
-        raise ConfigurationError(f"{_PROCESSES_VARIABLE} must be a number from 1 to {MAX_SLOTS}, not {text!r}")
+        raise ConfigurationError(f"{PROCESSES_VARIABLE} must be a number from 1 to {MAX_SLOTS}, not {text!r}")
     return int(text)

@@ -61,14 +61,24 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
 
 
 class Watcher:
-    """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins."""
+    """A reporter of the reasons why a job's calls do not run. It logs each reason once, when it begins.
+
+    Without ``reports_waits``, the program runs waiting calls itself, so only faults are logged.
+    """
 
     #: The checks that have found progress, in all pools. A program's wait for its own calls is not reported.
     _progress_checks: ClassVar[int] = 0
 
     def __init__(
-        self, client: Client, job: JobId, labels: Sequence[str], shows_progress: Callable[[], bool] = lambda: False
+        self,
+        client: Client,
+        job: JobId,
+        labels: Sequence[str],
+        shows_progress: Callable[[], bool] = lambda: False,
+        *,
+        reports_waits: bool = True,
     ) -> None:
+        self._reports_waits = reports_waits
         self._shows_progress = shows_progress
         self._preparing_checks = 0
         self._has_named_preparations = False
@@ -105,7 +115,8 @@ class Watcher:
         stalls = job.stalls
         self._warn_of_faults(job.faults)
         self._check_preparations(job.preparations, job.counts)
-        self._check_wait(job.counts, whys.values())
+        if self._reports_waits:
+            self._check_wait(job.counts, whys.values())
         warnings = {stall.message: f"{stall.message}; {stall.hint}" for stall in stalls}
         undelivered = {}
         is_reading = self._client._is_reading_results(self._job)  # a large result may take long
@@ -113,7 +124,11 @@ class Watcher:
             why = whys[task]
             if why["status"] in TERMINAL:
                 undelivered[task] = 0 if is_reading else self._undelivered.get(task, 0) + 1
-            elif why["status"] == Status.PENDING and (warning := self._explain(call, why, stalls)):
+            elif (
+                self._reports_waits
+                and why["status"] == Status.PENDING
+                and (warning := self._explain(call, why, stalls))
+            ):
                 warnings[call.route.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
             _log.warning("%s", _format_notice(warnings[subject]))
@@ -131,7 +146,7 @@ class Watcher:
         self._preparing_checks = self._preparing_checks + 1 if is_waiting else 0
         if self._preparing_checks == MAX_PREPARING_CHECKS and not self._has_named_preparations:
             self._has_named_preparations = True
-            if not self._shows_progress():
+            if self._reports_waits and not self._shows_progress():
                 _log.warning("Waiting for workers: %s.", summarize_preparations(preparations))
 
     def _check_wait(self, counts: Mapping[str, int], whys: Iterable[Mapping[str, Any]]) -> None:

@@ -30,6 +30,13 @@ SWARM = Path(sys.executable).with_name("swarm")
 TOKEN = "planted-token-value"
 
 
+def install_packages(environment, *names):
+    site = environment / f"lib/python{OWN_PYTHON}/site-packages"
+    for distribution in map(importlib.metadata.distribution, names):
+        for top in {file.parts[0] for file in distribution.files} - {".."}:
+            shutil.copytree(distribution.locate_file(top), site / top, ignore=shutil.ignore_patterns("test"))
+
+
 class Caller:
     """A user whose environment has joblib, tqdm and an old attrs, but not this project."""
 
@@ -41,9 +48,7 @@ class Caller:
         venv.create(self.home / "venv", symlinks=True)
         site = self.home / f"venv/lib/python{OWN_PYTHON}/site-packages"
         write_files(site, {"attr/__init__.py": "AGE = 21"})
-        for distribution in map(importlib.metadata.distribution, ("cloudpickle", "joblib", "tqdm")):
-            for top in {file.parts[0] for file in distribution.files} - {".."}:
-                shutil.copytree(distribution.locate_file(top), site / top, ignore=shutil.ignore_patterns("test"))
+        install_packages(self.home / "venv", "cloudpickle", "joblib", "tqdm")
 
     def build_environment(self, **variables):
         environment = {"SWARM_URL": self.lab.root.url, "SWARM_KEY": self.lab.keys["alice"], "HOME": str(self.home)}
@@ -103,8 +108,9 @@ def test_pools_inside_libraries_are_replaced(caller):
 
 
 @pytest.mark.parametrize("program", ["state.py", "libraries.py", "groups.py"])
-def test_the_local_swarm_gives_the_same_output(caller, program):
-    assert caller.compare(program, options=["--local"]) == ("", set())
+@pytest.mark.parametrize("options", [["--local"], ["--local", "--name", "job"]], ids=["own lane", "local swarm"])
+def test_this_machine_gives_the_same_output(caller, program, options):
+    assert caller.compare(program, options=options) == ("", set())
 
 
 def test_the_program_keeps_its_own_modules_and_variables(caller):
@@ -189,7 +195,8 @@ with concurrent.futures.ProcessPoolExecutor() as executor:
 
 def test_the_last_row_has_only_known_totals_and_the_summary_counts_all_calls(caller, monkeypatch):
     monkeypatch.chdir(caller.home)
-    with Terminal([str(SWARM), "python", "-c", GATED, str(caller.lab.granted)], caller.build_environment()) as terminal:
+    command = [str(SWARM), "python", "--no-local", "-c", GATED, str(caller.lab.granted)]
+    with Terminal(command, caller.build_environment()) as terminal:
         for count, row in ((2, "[0-2] of 3 calls"), (4, "[3-7] calls finished"), (6, "6 of 7 calls")):
             until(lambda row=row: re.search(f"{row} · ", terminal.output), row)
             (caller.lab.granted / f"gate{count}").touch()
@@ -345,9 +352,10 @@ def test_a_call_is_refused_while_the_interpreter_exits(caller):
 def test_a_secret_leaves_only_if_it_is_named(caller):
     source = "import multiprocessing, os\nKEY = os.environ['LAB_TOKEN']\n"
     source += "def f(): return KEY == os.environ['LAB_TOKEN']\nprint(multiprocessing.Pool().apply(f))"
-    refused = caller.run(SWARM, "python", "-c", source)
-    assert "the global KEY has the value of the secret variable LAB_TOKEN" in refused.stderr
-    assert list(caller.client.tasks(job=next(iter(caller.client.jobs())).id)) == []
+    for options, output in (([], "True\n"), (["--no-local"], "")):
+        refused = caller.run(SWARM, "python", *options, "-c", source)
+        assert "the global KEY has the value of the secret variable LAB_TOKEN" in refused.stderr
+        assert (refused.stdout, list_last_tasks(caller)) == (output, [])
     caller.compare("-c", source, options=["--env", "LAB_TOKEN"])
 
 
@@ -377,7 +385,8 @@ def test_the_globals_of_an_ignored_module_stay_here(caller):
 
 def test_results_are_unpickled_only_from_trusted_workers(caller):
     source = "import multiprocessing, random; print(multiprocessing.Pool().apply(random.Random, [1]).random())"
-    assert "--trust-results" in caller.run(SWARM, "python", "-c", source).stderr
+    refused = caller.run(SWARM, "python", "--no-local", "-c", source)
+    assert (refused.returncode, "--trust-results" in refused.stderr) == (1, True)
     assert "swarm-root invite --trusted" in caller.run(SWARM, "python", "--trust-results", "-c", source).stderr
 
 
@@ -434,7 +443,7 @@ def nest():
         return executor.submit(abs, -1).result(), pool.map(abs, [-2])
 with swarm.ProcessPoolExecutor(1, name="imported") as executor, multiprocessing.Pool() as pool:
     print(list(executor.map(make(1), [1, 2])), pool.apply(nest))
-with joblib.parallel_config("swarm"):
+with joblib.parallel_config("swarm", with_local=False):
     print(joblib.Parallel(n_jobs=2)(joblib.delayed(__import__("socket").gethostname)() for _ in range(2)))
 """
     done = caller.run(sys.executable, "-c", source)

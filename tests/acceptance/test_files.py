@@ -99,7 +99,7 @@ def test_random_operations_survive_a_killed_worker(caller):
 def test_without_the_option_the_warnings_name_it(caller):
     source = POOL + "pool.apply(lambda: (os.path.exists('data/a b.txt'), os.system('mkdir results; date >results/x')))"
     source += "\npool.apply(lambda: open('venv/out.txt', 'w'))"
-    messages = caller.run(SWARM, "python", "-c", source).stderr
+    messages = caller.run(SWARM, "python", "--no-local", "-c", source).stderr
     assert "--read data" in messages
     assert "--read venv" not in messages
     assert "--read data --files results --files venv" in messages
@@ -141,7 +141,7 @@ def test_the_files_of_the_worker_stay_hidden(caller):
     (caller.home / "linked").symlink_to(granted / "mine")
     names = ["linked/shown", "linked/.hidden", f"{granted}/model.txt", f"{granted}/exit/diary.txt", "state.py"]
     source = POOL + f"print(pool.map(os.path.exists, {names}))\npool.apply(os.mkdir, ['linked/new'])"
-    done = caller.run(SWARM, "python", "--files", "linked", "-c", source)
+    done = caller.run(SWARM, "python", "--no-local", "--files", "linked", "-c", source)
     assert done.stdout == "[True, False, True, False, False]\n", done.stderr
     assert (granted / "mine/new").is_dir()
 
@@ -176,7 +176,7 @@ pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
 pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
 pool.map(os.system, ["echo done >>data/equal"] * 2)
 """
-    done = caller.run(SWARM, "python", "--files", "data", "--files", "data/.named", "-c", POOL + source)
+    done = caller.run(SWARM, "python", "--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
     files = read_files(caller)
     assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
     assert (caller.home / "data/private").stat().st_mode & 0o777 == 0o600
@@ -207,7 +207,7 @@ pool.map(subprocess.check_call, [["sh", "-c", text, "results/" + name] for name,
 pool.apply(os.makedirs, ["results/private", 0o700])
 pool.apply(os.remove, ["data/a b.txt"])
 """
-    done = caller.run(SWARM, "python", "--read", "data", "--files", "results", "-c", POOL + source)
+    done = caller.run(SWARM, "python", "--no-local", "--read", "data", "--files", "results", "-c", POOL + source)
     assert done.returncode == 0, done.stderr
     files = read_files(caller)
     kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
@@ -232,7 +232,7 @@ for name in ("batch/rows", "plain"):
 steps = ["sleep 0.1; mkdir archive; mv results/batch archive", "date >log", "rm results/plain"]
 pool.map(os.system, steps, 3)
 """
-    done = caller.run(SWARM, "python", "--files", "results", "-c", POOL + source)
+    done = caller.run(SWARM, "python", "--no-local", "--files", "results", "-c", POOL + source)
     files = read_files(caller)
     assert (files["results/batch/rows"], "results/plain" in files) == (b"batch/rows\n", False), done.stderr
 
@@ -245,7 +245,7 @@ pool.apply(os.system, ["tar cf packed.tar data"])
 os.remove("data/größe.txt")
 shutil.rmtree("data/inbox")
 """
-    messages = caller.run(SWARM, "python", "--read", "data", "-c", POOL + source).stderr
+    messages = caller.run(SWARM, "python", "--no-local", "--read", "data", "-c", POOL + source).stderr
     assert "had not arrived:\n  data/größe.txt\n  data/inbox/deep/c\n" in messages
     kept = caller.home / messages.split()[-1].removeprefix("~/")
     assert Path(f"{kept}/replaced{caller.home}/data/inbox/deep/c").read_text() == "mail"

@@ -110,7 +110,7 @@ def wait(number):
     while not os.path.exists("{gate}"):
         time.sleep(0.05)
     return number
-print(list(swarm.ProcessPoolExecutor(resume=True).map(wait, range(8))))
+print(list(swarm.ProcessPoolExecutor(resume=True, with_local=False).map(wait, range(8))))
 """
 
     def count(status, **query):

@@ -14,7 +14,7 @@ from pathlib import PurePath
 from types import ModuleType
 from typing import Any, Final
 
-from swarm.content.calls import MAIN_NAMES
+from swarm.content.locations import MAIN_NAMES
 
 __all__: list[str] = []
 

@@ -23,8 +23,8 @@ import msgspec
 
 from swarm.content.call_reports import Raised, Report
 from swarm.content.call_values import Rejection
-from swarm.content.calls import MAIN_NAMES
 from swarm.content.dropin_format import ERROR_COPY
+from swarm.content.locations import MAIN_NAMES
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.dropin.encoding.result_classes import check_class, write_state
 from swarm.errors import MalformedInput

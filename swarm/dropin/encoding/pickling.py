@@ -194,8 +194,8 @@ class _DigestingPickler(Pickler):
         return reduced
 
 
-def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
-    """Return a value's digest without keeping its pickle. It is random if the value is too large or has no pickle."""
+def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None] | None) -> bytes | None:
+    """Return a value's digest without keeping its pickle, or None if the value is too large or has no pickle."""
     digest = hashlib.sha256()
     size_bytes = 0
 
@@ -210,7 +210,7 @@ def digest_inherited(value: object, known: Mapping[str, object], inspect: Callab
     try:
         _DigestingPickler(known, inspect, SimpleNamespace(write=write)).dump(value)
     except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
-        return os.urandom(digest.digest_size)
+        return None
     return digest.digest()
 
 

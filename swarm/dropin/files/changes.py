@@ -120,14 +120,33 @@ class Changes:
         self.allowed: Final = [change for change in changes if change.entry.path not in self.refused]
         self._deleted: Final = {one.entry.path for one in self.allowed if one.entry.action is Action.DELETE}
 
-    def check(self) -> None:
-        """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
+    def find_refused(self) -> str | None:
+        """Return a path whose refused change matters. One to a library's cache does not."""
+        for change in self._all:
+            if self._is_refused_output(change) or (change.entry.is_removal and change.entry.path in self.refused):
+                return change.entry.path
+        return None
+
+    def find_updated(self) -> str | None:
+        """Return a file that the call has both read and replaced."""
+        entries = (change.entry for change in self.allowed)
+        return next(
+            (one.path for one in entries if one.action is Action.FILE and one.was_read and one.old_digest), None
+        )
+
+    def find_conflict(self) -> str | None:
         for change in self.allowed:
             if change.entry.action is not Action.APPEND:
                 self._digest_present(change.entry.path)  # a file that appears later must not pass for the checked one
             if self._has_conflict(change):
-                self._set_aside(self._all)
-                raise Conflict(change.entry.path)
+                return change.entry.path
+        return None
+
+    def check(self) -> None:
+        """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
+        if path := self.find_conflict():
+            self._set_aside(self._all)
+            raise Conflict(path)
 
     def apply(self, needed: Sequence[Stored]) -> None:
         """Apply some of the allowed changes, and set the refused ones aside.

@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from swarm.content.layout import Layout, find_root, is_reproducible
 from swarm.errors import ConfigurationError
 from swarm.privacy.names import ENVIRONMENT, HIDDEN, check_private, is_environment
@@ -48,8 +50,8 @@ def check_overlap(files: Iterable[str], read: Iterable[str]) -> None:
         raise ConfigurationError(f"both --read and --files name {min(both)}", hint=hint)
 
 
-def build_layout(files: Collection[str], read: Collection[str] = ()) -> Layout:
-    """Return this program's layout without its code, given checked paths."""
+def build_layout(files: Collection[str], read: Collection[str] = (), *, lists_empty: bool = True) -> Layout:
+    """Return this program's layout without its code, given checked paths. Only workers need its empty directories."""
     targets = set()
     links = {}
     for path in (*files, *read):
@@ -69,7 +71,6 @@ def build_layout(files: Collection[str], read: Collection[str] = ()) -> Layout:
         read_only=tuple(map(os.path.realpath, read)),
         writable=tuple(map(os.path.realpath, files)),
         accepts_unshared=True,
-        empty=tuple(sorted(path for path in _list_empty() if is_reproducible(path) and not find_root(path, shared))),
         links=links,
     )
     for path in layout.list_paths():
@@ -77,11 +78,17 @@ def build_layout(files: Collection[str], read: Collection[str] = ()) -> Layout:
             raise ConfigurationError(
                 f"files cannot be shared in {path}, because the sandbox needs that path for itself"
             )
-    return layout
+    return add_empty_directories(layout) if lists_empty else layout
 
 
-def _list_empty() -> Iterator[str]:
-    with contextlib.suppress(OSError), os.scandir(os.getcwd()) as entries:
+def add_empty_directories(layout: Layout) -> Layout:
+    paths = _list_empty(layout.directory)
+    empty = sorted(path for path in paths if is_reproducible(path) and not find_root(path, layout.shared))
+    return msgspec.structs.replace(layout, empty=tuple(empty))
+
+
+def _list_empty(directory: str) -> Iterator[str]:
+    with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for entry in itertools.islice(entries, _MAX_EXAMINED):
             if entry.is_dir(follow_symlinks=False) and not check_private(entry.name):
                 with contextlib.suppress(OSError), os.scandir(entry) as members:

@@ -1,25 +1,21 @@
-"""The function that a worker's child runs for each group of a drop-in's calls, and the steps of a layer."""
+"""The function that a worker's child runs for each group of a drop-in's calls."""
 
 from __future__ import annotations
 
 import builtins
 import contextlib
 import functools
-import importlib
-import io
 import logging
 import multiprocessing
 import os
 import pickle
-import pkgutil
 import random
 import sys
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path
-from types import CodeType, ModuleType, SimpleNamespace
-from typing import Any, BinaryIO, Final
+from types import ModuleType, SimpleNamespace
+from typing import Any, Final
 
 from swarm.content.dropin_format import ERROR, check_format, pin
 from swarm.content.serialization.files import File
@@ -29,119 +25,65 @@ from swarm.dropin.encoding.logs import forward_logging
 from swarm.dropin.encoding.pickling import MAIN, dumps
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.encoding.settings import apply_settings, apply_warning_filters
+from swarm.dropin.guest.layers import PROCESS, CallReader, LayerReader, Source
+
+# Tasks name these steps as members of this module.
+from swarm.dropin.guest.layers import check_global as check_global  # noqa: PLC0414
+from swarm.dropin.guest.layers import import_submodule as import_submodule  # noqa: PLC0414
+from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
+from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
 from swarm.dropin.guest.witness import get_witness
-from swarm.errors import ConfigurationError
 from swarm.functions.guest import get_view
 from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []
 
-#: A pickle, or the file that has it.
-Source = bytes | Path
 #: A group ends once its results and its output have this size.
 _MAX_GROUP_BYTES: Final = 4_000_000
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 
 
-class _Loader:
-    """The layers of one ``State`` that this process has loaded. It is also the file that its unpickler reads."""
+class _Loader(LayerReader):
+    """The layers of one ``State`` that this process has loaded, and the program's settings."""
 
     def __init__(self, number: int) -> None:
-        self.number: Final = number
+        super().__init__(number)
         self.settings: Mapping[str, Any] = {}
-        self._count = 0
         self._filters: list[Any] = []
-        self._file: BinaryIO = io.BytesIO()
-        self._unpickler: Final = pickle.Unpickler(self)  # noqa: S301 -- this process runs the requester's code anyway
-
-    def read(self, size: int) -> bytes:
-        return self._file.read(size)
-
-    def readline(self) -> bytes:
-        return self._file.readline()
 
     def load(self, layers: Sequence[Source], load_call: Callable[[], Any]) -> Any:
         """Load the new layers, and then a call. What the modules print on import has been printed by the program."""
-        if len(layers) <= self._count:
+        if len(layers) <= self.count:
             return load_call()
-        added = [rule for rule in warnings.filters if self._count and rule not in self._filters]
+        added = [rule for rule in warnings.filters if self.count and rule not in self._filters]
         view = get_view()
         with _hide_output(), contextlib.nullcontext() if view is None else view.discard_changes():
-            for layer in layers[self._count :]:
-                self._load_layer(layer)
+            for layer in layers[self.count :]:
+                self.load_layer(layer)
             loaded = load_call()
         self._filters = apply_warning_filters(self.settings, added)
         if "logging" in self.settings:
             forward_logging(self.settings["logging"])
         return loaded
 
-    def _load_layer(self, layer: Source) -> None:
-        with _open(layer) as self._file:
-            size_bytes = self._file.seek(0, os.SEEK_END)
-            self._file.seek(0)
-            try:
-                while self._file.tell() < size_bytes:
-                    function, args = self._unpickler.load()
-                    function(*args)
-            except BaseException:
-                _process.loader = _Loader(-1)  # the next call starts again
-                raise
-        self._count += 1
+
+_process: Final = SimpleNamespace(loader=_Loader(-1))
 
 
-_process: Final = SimpleNamespace(loader=_Loader(-1), has_run=False)
-
-
-class _Part:
-    """A loaded ``Pickled``."""
-
-    def __init__(self, source: Source, earlier: Sequence[_Part]) -> None:
-        self.source: Final = source
-        with _open(source) as file:
-            self._unpickler: Final = _PartUnpickler(file)
-            self._unpickler.earlier = tuple(earlier)
-            self.value: Final = self._unpickler.load()
-
-    @functools.cached_property
-    def memo(self) -> Any:
-        return self._unpickler.memo.copy()
-
-
-class _PartUnpickler(pickle.Unpickler):
-    earlier: Sequence[_Part]
-
-    def persistent_load(self, reference: tuple[int, int | None]) -> Any:
-        position, index = reference
-        return self.earlier[position].value if index is None else self.earlier[position].memo[index]
-
-
-class _Group:
+class _Group(CallReader):
     """The loader of a group's calls, and the keeper of their results."""
 
     def __init__(self, parts: Sequence[Source], limit_s: float | None, count_written: Callable[[], int | None]) -> None:
+        super().__init__(parts)
         self.results: Final[list[object]] = []
         self.is_sent: Final = LOG_VARIABLE in os.environ
-        self._parts: Final = parts
         self._deadline: Final = None if limit_s is None else time.monotonic() + limit_s
-        self._chunk = -1
-        self._loaded: Final[list[_Part]] = []
         self._size_bytes = 0
         self._count_written: Final = count_written
         self._written_bytes = count_written()
         self._directory = os.curdir
         with contextlib.suppress(OSError):  # it has been removed
             self._directory = os.getcwd()
-
-    def load(self, chunk: int, positions: Sequence[int], data: bytes) -> tuple[Any, ...]:
-        """Return a call's function, scope and arguments. As in the standard pools, only a chunk shares objects."""
-        loaded = self._loaded
-        if chunk != self._chunk:
-            self._chunk = chunk
-            loaded.clear()
-        for count, position in enumerate((0, *positions)):
-            if count == len(loaded) or loaded[count].source is not self._parts[position]:
-                loaded[count:] = [_Part(self._parts[position], loaded[:count])]
-        return *loaded[0].value, *_Part(data, loaded).value
 
     def prepare_next(self) -> bool:
         """Separate the last call from the next one. Return False if that should go to another task."""
@@ -180,7 +122,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     may_pickle: bool,
     limit_s: float | None,
     updates: Sequence[Source] = (),
-    witnessed: tuple[bytes, int, str, int] | None = None,
+    witnessed: tuple[bytes, int, bool, str, int] | None = None,
     **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
@@ -201,7 +143,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     _check_task(calls, later_options)
-    _process.has_run = True
+    PROCESS.has_run = True
     if view := get_view():
         view.update(updates)
     if _process.loader.number != state:
@@ -241,24 +183,19 @@ def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
 
 @contextlib.contextmanager
 def _watch(
-    witnessed: tuple[bytes, int, str, int] | None, *, is_initializer: bool
+    witnessed: tuple[bytes, int, bool, str, int] | None, *, is_initializer: bool
 ) -> Iterator[Callable[[int, object], contextlib.AbstractContextManager[None]]]:
     """Yield a function that takes a call's index and arguments, and returns a context that records its effects."""
     view = get_view()
     if witnessed is not None:
-        journal, started_ns, job, number = witnessed
-        witness = get_witness(journal, started_ns)
+        journal, started_ns, is_resumed, job, number = witnessed
+        witness = get_witness(journal, started_ns, is_resumed)
         with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
             yield witness.watch_call
     elif view is not None and view.layout.shared:
         yield lambda index, _: view.record_changes(None if is_initializer else index)
     else:
         yield lambda *_: contextlib.nullcontext()
-
-
-def is_child() -> bool:
-    """Return whether this process runs calls. Its own pools then stay on its machine."""
-    return bool(_process.has_run) or multiprocessing.parent_process() is not None
 
 
 @pin
@@ -277,45 +214,6 @@ def _prepare_process() -> None:
     process: Any = multiprocessing.current_process()
     process._identity = (random.randrange(1, 1_000_000),)  # noqa: S311 -- it only has to differ between machines
     process.name = f"SwarmWorker-{process._identity[0]}"
-
-
-@pin
-def import_submodule(name: str) -> None:
-    with contextlib.suppress(ImportError):  # the code may not really use it
-        importlib.import_module(name)
-
-
-@pin
-def set_global(module: str, name: str, value: object) -> None:
-    parents, _, attribute = name.rpartition(".")
-    owner = pkgutil.resolve_name(f"{module}:{parents}")
-    with contextlib.suppress(AttributeError):  # the program cannot have changed a read-only attribute either
-        setattr(getattr(owner, "__func__", owner), attribute, value)
-
-
-@pin
-def run_script(code: CodeType) -> None:
-    """Run statements of the main module, and keep the globals that it already has."""
-    namespace = vars(sys.modules[MAIN])
-    namespace.setdefault("__file__", code.co_filename)
-    earlier = dict(namespace)
-    exec(code, namespace)  # noqa: S102 -- the requester's own
-    namespace.update(earlier)
-
-
-@pin
-def check_global(module: str, name: str, kind: str) -> None:
-    """Raise ``ConfigurationError`` if a global that comes from an import is plainly not what the program has."""
-    found = type(pkgutil.resolve_name(f"{module}:{name}")).__qualname__
-    if found != kind:
-        raise ConfigurationError(
-            f"{module}.{name} is a {kind}, which cannot be pickled, and importing its module gives a {found}",
-            hint="create it in the pool's initializer, and not before the pool",
-        )
-
-
-def _open(source: Source) -> BinaryIO:
-    return source.open("rb") if isinstance(source, Path) else io.BytesIO(source)
 
 
 @contextlib.contextmanager

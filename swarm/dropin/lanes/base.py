@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import abc
+import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 import attrs
 
 from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.counts import Work
 
 __all__: list[str] = []
 
-#: Writes a call's output and files, and returns whether it has succeeded, and its value or exception.
+#: Writes a call's output and files, and returns whether it has succeeded, and its value or exception. It may instead
+#: raise ``NeedsThisMachine``, without any effect.
 Reader = Callable[[], tuple[bool, Any]]
 
 
@@ -22,10 +25,21 @@ class Group:
 
     Attributes:
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
+        sent_at: The time at which it was given to its lane.
     """
 
     calls: list[Call]
     limit_s: float | None
+    sent_at: float = attrs.field(factory=time.monotonic)
+
+    @property
+    def name(self) -> str:
+        return self.calls[0].context.name
+
+    @property
+    def count(self) -> int:
+        """The number of the program's calls."""
+        return len(self.calls) * self.calls[0].count
 
     def start(self) -> None:
         for call in self.calls:
@@ -39,16 +53,20 @@ class Outcome:
     Attributes:
         finished: The calls that count, by their index. The others run again.
         suspects: The indexes of those that must then run alone.
+        staying: The indexes of those that must run on the own lane.
         count: The number of calls that are known to have run.
         took_s: The time that they took, if it is known.
         has_failed: The group has ended with an error, which may make other calls needless.
+        work: The tally to which its calls are added.
     """
 
     finished: Mapping[int, Reader] = attrs.field(factory=dict)
     suspects: Collection[int] = ()
+    staying: Collection[int] = ()
     count: int = 0
     took_s: float | None = None
     has_failed: bool = False
+    work: Work | None = None
 
 
 #: Gets a group's outcome, or the exception with which all of its calls end.
@@ -65,11 +83,17 @@ class Lane(abc.ABC):
 
     @property
     def round_trip_s(self) -> float:
+        """The time that a group takes beside its calls."""
         return 0.0
 
-    @abc.abstractmethod
+    @property
+    def start_s(self) -> float:
+        """The time that the lane may need before its first call."""
+        return 0.0
+
     def accepts(self, call: Call) -> bool:
-        """Return whether a call may run here. At least one of a scheduler's lanes must accept each call."""
+        """Return whether a call may run here. The own lane accepts all."""
+        return not call.is_staying
 
     @abc.abstractmethod
     def run(self, group: Group, finish: Finish) -> None:
@@ -79,7 +103,14 @@ class Lane(abc.ABC):
     def cancel(self, group: Group) -> None:
         """Cancel a group, unless it counts as running."""
 
-    def check_open(self) -> None:  # noqa: B027 -- this and the following are optional
+    def take_back(self, _group: Group, /) -> bool:
+        """Give up a group without calling its ``finish``, and return whether another lane may now run it."""
+        return False
+
+    def connect(self) -> None:  # noqa: B027 -- this and the following are optional
+        """Begin to look for processes, without waiting. This is called once they would help."""
+
+    def check_open(self) -> None:  # noqa: B027
         """Raise an exception if the pool can take no more calls."""
 
     def poll(self, finished: int, submitted: int) -> None:  # noqa: B027

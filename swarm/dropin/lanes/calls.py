@@ -2,31 +2,26 @@
 
 from __future__ import annotations
 
+import collections
 import functools
 import math
-import pickle
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.content.call_text import summarize_arguments
-from swarm.content.call_values import InputFile
-from swarm.content.dropin_format import add_format
-from swarm.dropin.lanes.routes import PickledRoute
+from swarm.dropin.guest.own import Chunk, Invocation
+from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import CallPickler, Part
-from swarm.dropin.resuming.records import TaskKey
 from swarm.dropin.resuming.runs import Attempt
-from swarm.functions.definitions import Definition
-from swarm.pool.calls import Draft
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
 
-__all__: list[str] = []
+if TYPE_CHECKING:
+    from swarm.dropin.lanes.shipment import Shipment
 
-#: A function, its arguments and its keyword arguments.
-Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
+__all__: list[str] = []
 
 
 @attrs.define(kw_only=True)
@@ -37,36 +32,41 @@ class Series:
         has_chunksize: The program has chosen the size of its chunks, so each is one task.
         is_frozen: None of the program's code runs between its chunks.
         has_chunks: If false, calls are submitted together only to save time, and each is a chunk by itself.
-        scope: Returns the context manager within which each call runs.
+        may_wait: The program cannot tell if its submission waits for earlier calls.
         count: The number of calls that have been submitted.
+        costs_s: The time that preparing one has taken, in each of the last pieces.
+        is_divisible: See ``Preparer.is_divisible``. It is None until that is known.
         key: Identifies it. A lone call has None.
     """
 
     has_chunksize: bool = False
     is_frozen: bool = False
     has_chunks: bool = True
-    scope: object = None
+    may_wait: bool = False
     count: int = 0
+    costs_s: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=2))
+    is_divisible: bool | None = None
     pickler: CallPickler | None = None
     key: object = attrs.field(factory=object)
 
 
-@attrs.frozen(kw_only=True, eq=False)
+@attrs.frozen(eq=False)
 class Context:
-    """What the calls of a group have in common. See ``runner.run``."""
+    """What the calls of a group have in common.
 
-    definition: Definition
-    route: PickledRoute
-    function: Part
-    state: int
-    layers: tuple[Part, ...]
-    updates: tuple[bytes | InputFile, ...]
-    own_modules: tuple[str, ...] | None
-    initializer: Context | None
-    max_calls_per_child: int | None
-    #: The digest of everything but the arguments and files on which the results depend.
-    fingerprint: bytes
-    witness: tuple[bytes, int] | None
+    Attributes:
+        name: That of their function.
+        function: Its pickle, or None if the calls are not prepared.
+        globals: The program's globals.
+        fingerprint: The digest of everything but the arguments and files on which the results depend.
+        shipment: What a job's workers need, once that has been sent.
+    """
+
+    name: str
+    function: Part | None
+    globals: Globals
+    fingerprint: bytes = b""
+    shipment: Shipment | None = None
 
 
 class Receiver:
@@ -80,6 +80,11 @@ class Receiver:
     def __init__(self, finish: Callable[[int, bool, Any], None]) -> None:
         self.finish: Final = finish
         self.wanted = math.inf
+
+    def finish_many(self, first_index: int, values: Sequence[Any]) -> None:
+        """Finish consecutive calls that have succeeded."""
+        for index, value in enumerate(values, first_index):
+            self.finish(index, True, value)
 
     def wants(self, index: int) -> bool:
         return index < self.wanted
@@ -125,12 +130,18 @@ class ChunkReceiver(Receiver):
         self._left = size
         self._lock: Final = threading.Lock()
 
+    def finish_many(self, first_index: int, values: Sequence[Any]) -> None:
+        self._store(first_index, values, is_success=True)
+
     def _add(self, index: int, is_success: bool, value: object) -> None:
+        self._store(index, (value,), is_success=is_success)
+
+    def _store(self, index: int, values: Sequence[Any], *, is_success: bool) -> None:
         with self._lock:
-            self._values[index] = value
+            self._values[index : index + len(values)] = values
             if not is_success:
                 self.wanted = min(self.wanted, index)
-            self._left -= 1
+            self._left -= len(values)
             if self._left:
                 return
         if self.wanted == math.inf:
@@ -142,7 +153,10 @@ class ChunkReceiver(Receiver):
 
 @attrs.define(eq=False)
 class Call:
-    """One call of the program's function.
+    """One *prepared* call of the program's function, or several that are not prepared.
+
+    A prepared call has its own pickle and key, so that any lane can run it, and a later run can reuse its result.
+    Other calls are pickled together, as by a standard pool, and run on the own lane.
 
     Attributes:
         parts: Its large arguments.
@@ -158,6 +172,9 @@ class Call:
         id: It is the same in a resumed run.
         position: That of its files in their history.
         attempts: Its valid tasks in earlier runs, the best first.
+        count: The number of the program's calls.
+        is_staying: Only the own lane may run it.
+        original: Its objects, if loky pickles them.
     """
 
     context: Context
@@ -175,10 +192,29 @@ class Call:
     id: int = 0
     position: int = 0
     attempts: Sequence[Attempt] = ()
+    count: int = 1
+    is_staying: bool = False
+    original: Invocation | Chunk | None = None
+
+    @property
+    def is_prepared(self) -> bool:
+        return self.context.function is not None
 
     @property
     def is_wanted(self) -> bool:
         return self.receiver.wants(self.index)
+
+    def finish(self, is_success: bool, value: Any) -> None:
+        """Pass on a value or an exception. Calls that are not prepared have a list of values."""
+        if is_success and not self.is_prepared:
+            self.receiver.finish_many(self.index, value)
+            return
+        for index in range(self.index, self.index + self.count):
+            self.receiver.finish(index, is_success, value)
+
+    def cancel(self) -> None:
+        for index in range(self.index, self.index + self.count):
+            self.receiver.cancel(index)
 
 
 def finish_future(future: CallFuture[Any], _index: int, is_success: bool, value: Any) -> None:
@@ -194,32 +230,10 @@ def _report_cancellation(on_cancelled: Callable[[], None], future: Future[Any]) 
         on_cancelled()
 
 
-def draft_group(context: Context, calls: Sequence[Call], limit_s: float | None, task: TaskKey = ("", 0)) -> Draft:
-    """Return the task for some calls. Without any, it calls the function once, without arguments."""
-    positions = {context.function: 0}
+def index_parts(function: Part, calls: Sequence[Call]) -> tuple[list[Part], list[tuple[int, list[int], bytes]]]:
+    """Return the distinct parts of some calls, and the arguments of ``CallReader.load`` for each call."""
+    positions = {function: 0}
     rows = [
         (call.chunk, [positions.setdefault(part, len(positions)) for part in call.parts], call.data) for call in calls
     ]
-    route = context.route.refresh()
-    data = add_format(pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))]))
-    sources = [part.source for part in positions]
-    layers = tuple(layer.source for layer in context.layers)
-    args = (sources, data, context.state, layers, context.own_modules, route.may_pickle, limit_s)
-    options: dict[str, object] = {}
-    if context.updates:
-        options["updates"] = context.updates
-    if context.witness is not None:
-        options["witnessed"] = (*context.witness, *task)
-    return Draft(
-        definition=context.definition,
-        route=route,
-        arguments=route.encode_arguments(args, options),
-        initializer=None if context.initializer is None else draft_group(context.initializer, [], None),
-        max_calls_per_child=context.max_calls_per_child,
-        summary=_summarize(calls) if calls else None,
-    )
-
-
-def _summarize(calls: Sequence[Call]) -> str:
-    first = calls[0].summary or summarize_arguments(*pickle.loads(calls[0].data))  # noqa: S301 -- this process made it
-    return f"{first} and {len(calls) - 1:,} more" if len(calls) > 1 else first
+    return list(positions), rows

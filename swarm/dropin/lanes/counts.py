@@ -8,8 +8,6 @@ from typing import Final
 
 import attrs
 
-from swarm.model import JobId
-
 __all__: list[str] = []
 
 
@@ -28,14 +26,32 @@ class MapCount:
 
 @attrs.define
 class Work:
-    """The calls that a job has run, and their total time."""
+    """Some calls, their total time, and that of the longest."""
 
     calls: int = 0
     took_s: float = 0.0
+    longest_s: float = 0.0
 
 
-#: The work of each of the program's jobs. Only a job's own lane changes its entry.
-WORK: Final[collections.defaultdict[JobId, Work]] = collections.defaultdict(Work)
+@attrs.define
+class Pools:
+    """The program's pools.
+
+    Attributes:
+        count: Their number.
+        own_processes: The size of the last one's own lane.
+        waited_s: The time for which they have had unfinished calls while ``--with-local`` could have been used.
+    """
+
+    count: int = 0
+    own_processes: int = 0
+    waited_s: float = 0.0
+
+
+POOLS: Final = Pools()
+#: The work of the own lanes, and that of each of the program's jobs.
+OWN_WORK: Final = Work()
+WORK: Final[collections.defaultdict[str, Work]] = collections.defaultdict(Work)
 
 
 def count_progress(keys: Collection[object], finished: int, submitted: int) -> tuple[int, int | None]:

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import functools
-import hashlib
 import os
 import pickle
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from swarm.content.locations import Location
-from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.lanes.recorder import digest_value
 from swarm.dropin.pickles.state import State
 from swarm.dropin.resuming.records import identify
 from swarm.dropin.resuming.runs import STARTED_NS
@@ -34,35 +34,41 @@ _SETTINGS: Final = {
 }
 
 
-def list_dependencies(
-    state: State, place: OtherMachines | ThisMachine, settings: Mapping[str, Any]
-) -> dict[str, bytes]:
+class Basis(NamedTuple):
+    """What results depend on because of the place where calls start.
+
+    Attributes:
+        choice: Describes that place, and the options that select its workers.
+        variables: The environment variables that count.
+        is_fork: The processes are forks of the program.
+        code: The files that calls could import, beside those that they name.
+    """
+
+    choice: tuple[object, ...]
+    variables: Mapping[str, str]
+    is_fork: bool
+    code: Iterable[Path] = ()
+
+
+def list_dependencies(state: State, pool: PoolSettings, settings: Mapping[str, Any], basis: Basis) -> dict[str, bytes]:
     """Return the digests for the calls that a state has pickled so far, by description."""
-    options = place.job_options
     values: dict[str, object] = {
         "Python": sys.version,
-        "the hash seed": place.hash_seed,
-        "the working directory": place.layout.directory,
-        "the list of shared paths": place.layout.shared,
-        "the choice of workers": (
-            type(place),
-            place.may_pickle,
-            options.labels,
-            options.trusted_only,
-            options.acceptance,
-        ),
+        "the hash seed": pool.recorder.runs.hash_seed,
+        "the working directory": pool.layout.directory,
+        "the list of shared paths": pool.layout.shared,
+        "the choice of workers": basis.choice,
     }
     values |= {description: settings[name] for name, description in _SETTINGS.items()}
-    variables = place.variables.eligible if isinstance(place, OtherMachines) else settings["variables"]
-    values |= {f"the variable {name}": value for name, value in variables.items()}
+    values |= {f"the variable {name}": value for name, value in basis.variables.items()}
     if not ARGUMENT_READERS.isdisjoint(state.names):
         values["the command line"] = sys.argv
-    if place.is_fork:
+    if basis.is_fork:
         values["the seed of NumPy"] = _read_seeded_state()
     modules = frozenset(state.modules)
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())
-    files = set(place.list_sent_code())
+    files = set(basis.code)
     for module in _list_modules(modules):
         if module.distribution is None:
             files.add(module.file)
@@ -70,10 +76,6 @@ def list_dependencies(
             values[f"the package {module.distribution.name}"] = module.distribution.version
     values |= {escape_line(show_path(file)): _digest_file(file) for file in files}
     return {name: digest_value(value) for name, value in values.items()} | state.fingerprints
-
-
-def digest_value(value: object) -> bytes:
-    return hashlib.sha256(ascii(value).encode()).digest()
 
 
 @functools.cache

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 import threading
+import time
 from concurrent.futures import Future
 from typing import Final
 
@@ -13,15 +15,17 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.lanes.calls import Call, draft_group
-from swarm.dropin.lanes.counts import WORK, MapCount, count_progress
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.counts import WORK, count_progress
+from swarm.dropin.lanes.gaps import describe_variable
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
 from swarm.dropin.lanes.routes import Outcomes, PickledRoute, SentPickledRoute
+from swarm.dropin.lanes.tasks import draft_group
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.records import TaskKey
+from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
 from swarm.model import Reason, Status, TaskId
 from swarm.pool.calls import PendingCall
@@ -30,6 +34,11 @@ from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import get_connections
 
 __all__: list[str] = []
+
+#: Until a task's round trip has been measured, it is taken for this many requests to the root.
+_REQUESTS_PER_TASK: Final = 4
+#: A task that takes longer beside its calls has probably waited for a process.
+_MAX_ROUND_TRIP_S: Final = 1.0
 
 
 @attrs.define(eq=False)
@@ -54,17 +63,15 @@ class _TaskFuture(CallFuture[Result]):
 
 
 class JobLane(Lane):
-    """A job's workers.
+    """A job's workers."""
 
-    Args:
-        missed: Gets a withheld variable that each function has looked for. A worker of 0.4.0 reports that only once,
-            so none of the function's later results counts.
-    """
-
-    def __init__(
-        self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher, recorder: Recorder, missed: dict[str, str]
-    ) -> None:
-        self._missed: Final = missed
+    def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher, recorder: Recorder) -> None:
+        #: A withheld variable that each function has looked for. A worker of 0.4.0 reports that only once, so none of
+        #: the function's later results counts.
+        self._missed: Final[dict[str, str]] = {}
+        #: The least time that a task has taken beside its calls, and the time of the first result.
+        self._round_trip_s = math.inf
+        self._warm_at = math.inf
         self._place: Final = place
         self._dispatcher: Final = dispatcher
         self._recorder: Final = recorder
@@ -78,16 +85,21 @@ class JobLane(Lane):
 
     @property
     def round_trip_s(self) -> float:
-        return self._place.round_trip_s
+        if self._round_trip_s == math.inf:
+            return min(_MAX_ROUND_TRIP_S, _REQUESTS_PER_TASK * self._place.round_trip_s)
+        return min(_MAX_ROUND_TRIP_S, self._round_trip_s)
 
     def get_run(self) -> Run:
         """Return the job, after waiting until the root has created it."""
         return self._dispatcher.connected.result().run
 
     def accepts(self, call: Call) -> bool:
-        return call.context.route.name not in self._missed
+        gaps = self._place.gaps
+        return not call.is_staying and (gaps is None or call.context.name not in gaps.stopped)
 
     def run(self, group: Group, finish: Finish) -> None:
+        if group.name in self._missed and self._place.gaps is None:
+            raise _describe_missed(group.name, self._missed[group.name])
         with self._lock:
             attempts = _Attempts(group, finish)
             self._send(attempts)
@@ -98,6 +110,27 @@ class JobLane(Lane):
             tasks = self._running[group].tasks[:1] if group in self._running else []
         for task in tasks:
             task.future.cancel()
+
+    def take_back(self, group: Group) -> bool:
+        """Cancel a group's tasks, whether or not they have started."""
+        with self._lock:
+            attempts = self._running.get(group)
+            if attempts is None or attempts.is_decided:
+                return True
+            attempts.is_decided = True
+            del self._running[group]
+        for task in attempts.tasks:
+            self._dispatcher.cancel(task)
+        return True
+
+    def list_tasks(self, group: Group) -> list[TaskId | None]:
+        """Return the IDs of a running group's tasks. One that the root has not yet stored has none."""
+        with self._lock:
+            return [task.task_id for task in self._running[group].tasks] if group in self._running else []
+
+    def build_reader(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> Reader:
+        author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
+        return functools.partial(outcomes.read, index, author, self._place.gaps)
 
     def check_open(self) -> None:
         self._dispatcher.check_open()
@@ -122,7 +155,7 @@ class JobLane(Lane):
             running = list(self._running.values())
             idle = self.size - sum(not task.future.done() for one in running for task in one.tasks)
             by_task = {task: one for one in running if len(one.tasks) == 1 and (task := one.tasks[0].task_id)}
-        tasks = {task: (one.group.calls[0].context.route.name, len(one.group.calls)) for task, one in by_task.items()}
+        tasks = {task: (one.group.name, len(one.group.calls)) for task, one in by_task.items()}
         for task, slow in self._place.stragglers.select(self.get_run(), tasks, idle).items():
             with self._lock:
                 if not by_task[task].is_decided:
@@ -141,13 +174,15 @@ class JobLane(Lane):
         group = attempts.group
         key = (self.get_run().job, next(self._numbers))
         self._recorder.record_sent(key, group.calls)
-        draft = draft_group(group.calls[0].context, group.calls, group.limit_s, key)
+        context = group.calls[0].context
+        assert context.function is not None and context.shipment is not None  # noqa: S101, PT018
+        draft = draft_group(context.function, context.shipment, group.calls, group.limit_s, key)
         if attempts.tasks:
-            draft.route = attrs.evolve(draft.route, labels=(*draft.route.labels, ISOLATED_LABEL))
+            draft.route = attrs.evolve(draft.route, labels=tuple({*draft.route.labels, ISOLATED_LABEL}))
             draft.avoids = avoids
         task = PendingCall(key[1], draft.definition, draft.route, draft, _TaskFuture(group))
         task.on_stored = functools.partial(self._record_task, attempts)
-        task.future.add_done_callback(functools.partial(self._finish_task, attempts, key))
+        task.future.add_done_callback(functools.partial(self._finish_task, attempts, task, key))
         attempts.tasks.append(task)
         self._dispatcher.add(task, wait_s=0)
 
@@ -174,75 +209,84 @@ class JobLane(Lane):
                 self._dispatcher.cancel(task)
         return True
 
-    def _finish_task(self, attempts: _Attempts, key: TaskKey, future: Future[Result]) -> None:
+    def _finish_task(self, attempts: _Attempts, task: PendingCall, key: TaskKey, future: Future[Result]) -> None:
         if not self._decide(attempts, future):
             return
         outcome: Outcome | BaseException
         try:
             result = future.result()
             self._record_task(attempts, result.task)
-            self._recorder.record_delivered(key, attempts.group.calls[0].position, result)
-            outcome = self._review(attempts, result)
+            assert isinstance(task.route, PickledRoute)  # noqa: S101
+            outcome = self._discard(attempts.group, task.route, key, result) or self._review(attempts, key, result)
         except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
             outcome = exc
         with self._lock:
             del self._running[attempts.group]
-            if isinstance(outcome, Outcome):
-                self._count(attempts.group, outcome)
             attempts.tasks = []  # a cycle would keep the result in memory
         attempts.finish(outcome)
 
-    def _count(self, group: Group, outcome: Outcome) -> None:
-        work = WORK[self.get_run().job]
-        work.calls += len(outcome.finished)
-        work.took_s += outcome.took_s or 0.0
-        for index in outcome.finished:
-            if isinstance(key := group.calls[index].map_key, MapCount):
-                key.finished += 1
+    def _discard(self, group: Group, route: PickledRoute, key: TaskKey, result: Result) -> Outcome | None:
+        """Return the outcome of a task whose worker has lacked something, or None if the task counts."""
+        gaps = self._place.gaps
+        if variable := route.find_missed_variable(result):
+            self._missed.setdefault(group.name, variable)
+        gap = describe_variable(self._missed[group.name]) if group.name in self._missed else route.find_gap(result)
+        if gap is None:
+            return None
+        self._recorder.record_discarded(key)
+        if gaps is None:
+            raise _describe_missed(group.name, self._missed[group.name])
+        gaps.report(group.name, gap)
+        if group.name in self._missed and not gaps.is_isolated(result):  # its effects must not happen twice
+            raise _describe_missed(group.name, self._missed[group.name])
+        return Outcome(staying=() if gap.is_repaired else range(len(group.calls)))
 
-    def _review(self, attempts: _Attempts, result: Result) -> Outcome:
+    def _measure(self, group: Group, took_s: float | None) -> None:
+        now = time.monotonic()
+        if took_s is not None and group.sent_at > self._warm_at:
+            self._round_trip_s = min(self._round_trip_s, max(0.0, now - group.sent_at - took_s))
+        self._warm_at = min(self._warm_at, now)
+
+    def _review(self, attempts: _Attempts, key: TaskKey, result: Result) -> Outcome:
         calls = attempts.group.calls
-        route = calls[0].context.route
-        if self._is_void(route, result):
-            return Outcome()
-        outcomes = Outcomes(route, result, self._place.stream)
+        used = attempts.tasks[0].route
+        assert isinstance(used, PickledRoute)  # noqa: S101
+        outcomes = Outcomes(used, result, self._place.stream)
+        self._recorder.record_delivered(key, calls[0].position, outcomes.list_reads())
+        self._measure(attempts.group, outcomes.took_s)
         indexes = range(len(calls))
         suspects: set[int] = set()
         if outcomes.count:
             indexes = indexes[: outcomes.count]
             if self._place.stragglers is not None:
-                self._place.stragglers.record_result(route.name, result, len(indexes))
-            used = attempts.tasks[0].route
+                self._place.stragglers.record_result(used.name, result, len(indexes))
             suspects.update(outcomes.list_doubtful(has_new_packages=used.refresh() is not used))
             suspects.intersection_update(indexes[1:])  # the failure of the first call is the task's own
         elif len(calls) > 1 and self._may_split(result):
-            NOTICES.add(f"A group of calls of {route.name}() failed as a whole, so each of them runs again by itself.")
+            NOTICES.add(f"A group of calls of {used.name}() failed as a whole, so each of them runs again by itself.")
             suspects.update(indexes)
-        history = self._recorder.runs.history
         return Outcome(
             finished={
-                index: build_reader(calls[index], outcomes, index, history)
-                for index in indexes
-                if index not in suspects
+                index: self.build_reader(calls[index], outcomes, index) for index in indexes if index not in suspects
             },
             suspects=suspects,
             count=min(outcomes.count, len(calls)),
             took_s=outcomes.took_s,
             has_failed=result.status is not Status.COMPLETED,
+            work=WORK[key[0]],
         )
-
-    def _is_void(self, route: PickledRoute, result: Result) -> bool:
-        """Return whether a result does not count, because its function needs a withheld variable."""
-        if variable := route.find_missed_variable(result):
-            self._missed.setdefault(route.name, variable)
-        return route.name in self._missed
 
     def _may_split(self, result: Result) -> bool:
         """Return whether one call may have failed a whole task, and whether it is free to find out which."""
-        if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED:
+        if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._place.is_sharing:
             return False
         return not self._place.job_options.reward_wei
 
 
-def build_reader(call: Call, outcomes: Outcomes, index: int, history: History, *, is_reused: bool = False) -> Reader:
-    return functools.partial(outcomes.read, index, Author(history, call.id, call.map_key, is_reused))
+def _describe_missed(function: str, variable: str) -> ConfigurationError:
+    error = ConfigurationError(
+        f"{function}() needs the variable {variable}, which may be secret and was not sent",
+        hint=f"use swarm python --env {variable}, or env=[{variable!r}]",
+    )
+    NOTICES.add(f"Calls of {function}() failed:\n  {error}\n  {error.hint}")  # the program may ignore exceptions
+    return error

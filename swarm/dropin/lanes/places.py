@@ -1,4 +1,4 @@
-"""The two places where a drop-in's calls can run: other machines, and the local swarm."""
+"""The two places where a drop-in's job can run: other machines, and the local swarm."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ import math
 import os
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
+from swarm.api.results import Result
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
@@ -24,19 +25,22 @@ from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
-from swarm.dropin.encoding.settings import pickle_variables, read_settings
+from swarm.dropin.encoding.settings import pickle_variables
 from swarm.dropin.files.listing import is_shared
-from swarm.dropin.files.rules import build_layout
+from swarm.dropin.files.rules import add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
+from swarm.dropin.lanes.calls import Context
+from swarm.dropin.lanes.gaps import MAX_STRIKES, Gaps
 from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.reuse import Succession, hold_succession
 from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.lanes.stragglers import Stragglers
-from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
-from swarm.dropin.options import Options
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT
+from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.state import Layer, State
-from swarm.dropin.resuming.runs import STARTED_NS, Runs
+from swarm.dropin.placement import LAUNCH, Placement
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.secrets import is_secret_variable
@@ -47,7 +51,7 @@ from swarm.pool.bundles import Bundle
 from swarm.pool.routes import format_worker_command
 from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
-from swarm.pool.swarms import LocalSwarm, Processes, SharedSwarm, run_initializer
+from swarm.pool.swarms import LocalSwarm, SharedSwarm, get_connections, run_initializer
 from swarm.privacy.known import list_settings
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.variables import Variables, list_variables
@@ -60,8 +64,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-#: The variables with which a new interpreter finds this package, if ``swarm python`` has provided that.
-INTERPRETER_VARIABLES: Final[dict[str, str]] = {}
 #: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
 _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
@@ -71,6 +73,10 @@ _ENCODING_NOTICE: Final = (
     "Results may differ: open() uses {} in this program, but UTF-8 on workers.\n"
     "Pass encoding=... to it, or set PYTHONUTF8=1."
 )
+
+
+class UnsuitableWorkers(ConfigurationError):
+    """The workers that accept the program's code cannot run it."""
 
 
 class OtherMachines(SharedSwarm):
@@ -84,7 +90,9 @@ class OtherMachines(SharedSwarm):
         round_trip_s: The time of the quickest request to the root.
         stragglers: None if calls are never copied.
         variables: The program's variables when its settings were last read.
-        on_stop: Gets ``is_graceful`` when the job ends.
+        gaps: None if calls cannot move to the own lane.
+        is_sharing: The own lane runs calls too.
+        are_isolated: All suitable workers isolate their calls.
     """
 
     __module__ = _RELEASED_MODULE
@@ -95,19 +103,29 @@ class OtherMachines(SharedSwarm):
     is_drop_in = True
     variables: Variables
 
-    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
-        super().__init__(processes, options.client, os.environ)
-        count = processes.max_workers
+    def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
+        options = pool.options
+        super().__init__(pool.processes, options.client, environment)
+        count = pool.processes.max_workers
+        self.is_sharing = pool.placement is Placement.BOTH
+        self.are_isolated = False
+        self.gaps: Gaps | None = None
+        if pool.placement.falls_back:  # a pool of one process runs its calls in order, so they move together
+            self.gaps = Gaps(
+                self._is_isolated, is_sharing=self.is_sharing, max_strikes=1 if count == 1 else MAX_STRIKES
+            )
+        #: Whether each worker isolates its calls, by its address.
+        self._isolation: Final[dict[str, bool]] = {}
+        self._run: Run | None = None
         self.max_running = 1 if count == 1 else None
         self.may_pickle: Final = options.trusts_results
         self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
         may_copy = count != 1 and not options.job.reward_wei and len(options.job.labels) + 3 <= MAX_REQUIRED_LABELS
         self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
-        self.hash_seed: Final = runs.hash_seed
-        self.layout: Final = build_layout(options.files, options.read)
+        self.hash_seed: Final = pool.recorder.runs.hash_seed
+        self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
-        self.on_stop: Callable[..., None] = lambda **_: None
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.
@@ -121,7 +139,7 @@ class OtherMachines(SharedSwarm):
     def connect(self, resources: contextlib.ExitStack) -> Client:
         self._succession = resources.enter_context(hold_succession())
         resources.callback(self._release_client)
-        self._client = self._given_client or self._succession.connect(self._environment)
+        self._client = self._given_client or self._succession.connect(self._environment, is_optional=self.is_sharing)
         return self._client
 
     def _release_client(self) -> None:
@@ -131,22 +149,25 @@ class OtherMachines(SharedSwarm):
 
     def stop_processes(self, *, is_graceful: bool) -> None:
         self._is_graceful = is_graceful
-        self.on_stop(is_graceful=is_graceful)
 
     def check(self, data: bytes, subject: str) -> None:
         self.variables.note_data(data)
         if findings := self._secrets.check(data, subject):
             NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
 
-    def read_settings(self) -> dict[str, Any]:
+    def read_settings(self, program: Globals) -> dict[str, Any]:
         named = self._named_variables
         self._secrets = SecretCheck(named)
-        values = list_variables(named, os.environ)
+        values = list_variables(named, program.environment)
         self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
-        settings = read_settings(self.variables.sent) | {"logging": describe_logging()}
+        settings = program.settings | {"variables": self.variables.sent, "logging": describe_logging()}
         if withheld := sorted(self.variables.withheld):  # a needless key would change the fingerprints of later steps
             settings["withheld"] = {name: name in self.variables.private for name in withheld}
         return settings
+
+    def list_variables(self, _settings: Mapping[str, Any]) -> Mapping[str, str]:
+        """Return the variables on which results depend."""
+        return self.variables.eligible
 
     def release_variables(self, state: State) -> Layer | None:
         """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""
@@ -180,6 +201,7 @@ class OtherMachines(SharedSwarm):
         Raises:
             ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
         """
+        self._run = run
         labels = (*self.job_options.labels, *self._labels)
         support = self._count(run, labels, trusted=self.job_options.trusted_only)
         if not support.workers:
@@ -192,7 +214,12 @@ class OtherMachines(SharedSwarm):
         listed_at = -math.inf
         while not self._count(run, labels).workers:
             command = format_worker_command("--accept-code", labels)
-            NOTICES.add(f"Waiting for a worker that accepts your code. To start one, run:\n  {command}\n{LOCAL_HINT}")
+            if self.is_sharing:
+                NOTICES.add(f"No worker that accepts your code is online yet. To start one, run:\n  {command}")
+            else:
+                NOTICES.add(
+                    f"Waiting for a worker that accepts your code. To start one, run:\n  {command}\n{WAIT_HINT}"
+                )
             if time.monotonic() - listed_at > _LISTING_INTERVAL_S:
                 listed_at = time.monotonic()
                 _name_refusing_workers(run)
@@ -205,7 +232,7 @@ class OtherMachines(SharedSwarm):
             )
         support = self._count(run, (*labels, _PYTHON_LABEL), trusted=is_trusted)
         if not support.workers:
-            raise ConfigurationError(
+            raise UnsuitableWorkers(
                 f"no worker that accepts your code has Python {OWN_PYTHON} and task-swarm 0.4.0 or later",
                 hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
                 "or run this program with a version of Python that the workers have",
@@ -214,7 +241,7 @@ class OtherMachines(SharedSwarm):
             self.layout.shared
             and not (support := self._count(run, (*labels, *self._labels), trusted=is_trusted)).workers
         ):
-            raise ConfigurationError(
+            raise UnsuitableWorkers(
                 "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
         return support
@@ -226,13 +253,40 @@ class OtherMachines(SharedSwarm):
             self._record_workers(support, functools.partial(run.client.kind_support, CODE_KIND))
 
     def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport | None]) -> None:
-        if self.stragglers is not None:
+        if self.stragglers is not None or self.gaps is not None:
             labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
             if isolated := count(labels=labels, trusted=self.job_options.trusted_only):
-                self.stragglers.record_workers(support, isolated)
+                self._record_isolation(support, isolated)
         cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
         self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
         self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
+
+    def _record_isolation(self, support: KindSupport, isolated: KindSupport) -> None:
+        if self.stragglers is not None:
+            self.stragglers.record_workers(support, isolated)
+        others = {*support.instances} - {*isolated.instances}
+        self.are_isolated = not others and bool(isolated.workers)
+        self._isolation.update({one.partition("/")[0]: True for one in isolated.instances})
+        self._isolation.update({one.partition("/")[0]: False for one in others})
+
+    def _is_isolated(self, result: Result) -> bool:
+        worker = result.worker if result.manifest is None else result.manifest.worker
+        if worker not in self._isolation and self._run is not None:  # it has only just joined
+            self.recount(self._run)
+        return self._isolation.get(worker or "", self.are_isolated and worker is None)
+
+    def build_reading_route(self, context: Context) -> PickledRoute:
+        """Return a route that only reads earlier results, and so needs no worker."""
+        assert self._client is not None  # noqa: S101 -- the job is open
+        return SentPickledRoute(
+            name=context.name,
+            is_task=False,
+            layout=self.layout,
+            relay=OutputRelay(self._client, ""),
+            own_modules=context.globals.state.own_modules,
+            may_pickle=self.may_pickle,
+            variables=self.variables,
+        )
 
     def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
         """Return a function's route. It has a new bundle if the pickles need further modules."""
@@ -269,6 +323,7 @@ class OtherMachines(SharedSwarm):
             own_modules=state.own_modules,
             may_pickle=self.may_pickle,
             variables=self.variables,
+            gaps=self.gaps,
         )
 
     def list_sent_code(self) -> Iterable[Path]:
@@ -277,7 +332,7 @@ class OtherMachines(SharedSwarm):
         return files - {Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()}
 
     def poll(self) -> None:
-        if self._relay is not None:
+        if self._relay is not None and not self.is_sharing:  # the output of a call that is taken back would repeat
             self._relay.poll()
 
     def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
@@ -298,25 +353,29 @@ class ThisMachine(LocalSwarm):
     round_trip_s = 0.0
     is_drop_in = True
     stragglers = None
+    gaps = None
 
-    def __init__(self, processes: Processes, options: Options, runs: Runs) -> None:
+    def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
+        processes = pool.processes
+        options = pool.options
         if options.job.reward_wei:
             raise ConfigurationError("the local swarm cannot pay rewards", hint="omit reward, or run: swarm login URL")
-        super().__init__(processes, options.job.labels, os.environ)
+        super().__init__(processes, options.job.labels, environment)
+        get_connections().has_login(environment)  # the last row then names this machine
         self.job_options: Final = attrs.evolve(options.job, trusted_only=False)
         self.size: Final = self._size
         self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
         self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
-        self.hash_seed: Final = runs.hash_seed
-        self.layout: Final = build_layout(options.files, options.read)
-        self.witness: Final = None if runs.journal.path is None else (bytes(runs.journal.path), STARTED_NS)
+        self.hash_seed: Final = pool.recorder.runs.hash_seed
+        self.layout: Final = pool.layout
+        self.witness: Final = pool.recorder.witness
         initializer = processes.initializer
         if initializer is not None:
             if self.witness is not None:
-                initializer = functools.partial(run_witnessed, *self.witness, initializer)
+                initializer = functools.partial(run_witnessed, self.witness, initializer)
             initializer = functools.partial(run_initializer, initializer, processes.initargs)
         context = processes.context if self.is_fork else None
-        self._starter = Starter(context, initializer, self._size, math.inf, INTERPRETER_VARIABLES)
+        self._starter = Starter(context, initializer, self._size, math.inf, LAUNCH.variables)
         self._local: Final = LocalCall(starter=self._starter.address, location=RUNNER)
 
     def stop_processes(self, *, is_graceful: bool) -> None:
@@ -326,10 +385,14 @@ class ThisMachine(LocalSwarm):
     def check(self, data: bytes, subject: str) -> None:
         """Accept any pickle, because none leaves this machine."""
 
-    def read_settings(self) -> dict[str, Any]:
-        values = list_variables((), os.environ)
+    def read_settings(self, program: Globals) -> dict[str, Any]:
+        values = list_variables((), program.environment)
         variables = {name: value for name, value in values.items() if not is_secret_variable(name, value)}
-        return read_settings(variables) | {"directory": os.getcwd(), "path": sys.path}
+        return program.settings | {"variables": variables, "directory": os.getcwd(), "path": sys.path}
+
+    def list_variables(self, settings: Mapping[str, Any]) -> Mapping[str, str]:
+        variables: Mapping[str, str] = settings["variables"]
+        return variables
 
     def release_variables(self, _state: State) -> Layer | None:
         """Return no step, because the processes inherit all variables."""
@@ -349,10 +412,10 @@ class ThisMachine(LocalSwarm):
         pass
 
     def find_route(self, name: str, _state: State, _run: Run, _snapshot: ContentRef | None = None) -> PickledRoute:
-        return self.build_route(name)
-
-    def build_route(self, name: str) -> PickledRoute:
         return LocalPickledRoute(name=name, is_task=False, local=self._local)
+
+    def build_reading_route(self, context: Context) -> PickledRoute:
+        return LocalPickledRoute(name=context.name, is_task=False, local=self._local)
 
 
 def _name_refusing_workers(run: Run) -> None:

@@ -14,13 +14,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
 
-from swarm.api.results import Result
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.fingerprints import digest_value
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.resuming.records import Defined, Delivered, Sent, TaskKey, identify
+from swarm.dropin.placement import Placement
+from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 from swarm.formatting.counts import number_of
 from swarm.formatting.paths import show_path
@@ -35,11 +34,15 @@ _KEY_BYTES: Final = 16
 _program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), submitted=0, reused=0, is_explained=False)
 
 
-def open_runs(*, is_resumed: bool) -> Runs:
+def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
     """Return the program's runs. Its first pool decides whether they include earlier ones."""
     with LOCK:
         if _program.runs is None:
-            _program.runs = Runs(is_resumed=is_resumed)
+            _program.runs = Runs(
+                is_resumed=is_resumed,
+                is_own=placement.starts_here,
+                may_be_own=placement.starts_here or placement.falls_back,
+            )
             if _program.runs.journal.follows_unfinished:
                 NOTICES.add(
                     "The previous run did not finish. To reuse its results, press Ctrl-C now, and\n"
@@ -48,7 +51,7 @@ def open_runs(*, is_resumed: bool) -> Runs:
         runs: Runs = _program.runs
     if is_resumed and not runs.is_resumed:
         explain("the program's first pool does not have resume=True")
-    elif is_resumed and not runs.jobs:
+    elif is_resumed and not runs.has_calls:
         explain("this command has not run in this directory in the last week")
     return runs
 
@@ -64,13 +67,25 @@ def count_reused() -> None:
     _program.reused += 1
 
 
+def digest_value(value: object) -> bytes:
+    return hashlib.sha256(ascii(value).encode()).digest()
+
+
 class Recorder:
-    """The recorder of one pool."""
+    """The recorder of one pool.
+
+    Attributes:
+        witness: The arguments of ``get_witness``, for the processes on this machine.
+        last_chunk: The number of the last chunk that was submitted.
+    """
 
     def __init__(self, runs: Runs, *, is_resumed: bool) -> None:
         self.runs: Final = runs
         self.is_resumed: Final = is_resumed
+        path = runs.journal.path
+        self.witness: Final = None if path is None else (bytes(path), STARTED_NS, runs.is_resumed)
         self._position: int | None = None
+        self.last_chunk = -1
         self._has_results = False
 
     def define(self, function: str, dependencies: dict[str, bytes], generators: Collection[str]) -> bytes:
@@ -99,6 +114,7 @@ class Recorder:
         call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
         call.position = self._position or 0
         _program.submitted += 1
+        self.last_chunk = call.chunk
         earlier = self.runs.take_call(call.key) if self.is_resumed else None
         if earlier is None:
             call.id = next(self.runs.ids)
@@ -110,28 +126,34 @@ class Recorder:
             if valid and self._position is not None:
                 self.runs.history.set_repeated(call.id, is_repeated=True)
         if not valid:
-            explain(f"{changes[earlier.attempts[-1]]} has changed", call.context.route.name)
+            explain(f"{changes[earlier.attempts[-1]]} has changed", call.context.name)
             self.warn_of_appends(earlier.attempts)
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
 
     def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
         self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
 
-    def record_delivered(self, task: TaskKey, position: int, result: Result) -> None:
-        self.runs.journal.add(Delivered(task, position, _list_reads(result)))
+    def record_discarded(self, task: TaskKey) -> None:
+        self.runs.journal.add(Discarded(task))
+
+    def record_delivered(self, task: TaskKey, position: int, reads: tuple[int, ...]) -> None:
+        self.runs.journal.add(Delivered(task, position, reads))
+        self.note_result()
+
+    def note_result(self) -> None:
         if not self._has_results:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
 
-    def find_replaced_input(self, attempt: Attempt, result: Result) -> str | None:
+    def find_replaced_input(self, attempt: Attempt, reads: tuple[int, ...]) -> str | None:
         """Return a file that a result depends on, and that the program replaced before it had seen that result."""
-        reads = () if attempt.task in self.runs.delivered else _list_reads(result)
+        reads = () if attempt.task in self.runs.delivered else reads
         with LOCK:
             paths = self.runs.history.list_replaced_inputs(attempt.position, reads)
         return next((_show(path) for path in paths if not is_script_or_log(path)), None)
 
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
-        """Warn if a call that runs again has already appended to a file on the local swarm."""
+        """Warn if a call that runs again has already appended to a file on this machine."""
         for path in filter(None, (self.runs.local_tasks.appended.get(attempt.task) for attempt in attempts)):
             if 0 < identify(path, math.inf).changed_ns < STARTED_NS:  # otherwise, the program has started it afresh
                 NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
@@ -143,14 +165,10 @@ class Recorder:
         name = local_tasks.find_change(attempt.task, is_script_or_log)
         if name is None and self._position is not None:
             name = self.runs.history.find_change(
-                attempt.position, lambda path: path in local_tasks.outputs or is_script_or_log(path)
+                attempt.position,
+                lambda path: local_tasks.covers(attempt.task, path, attempt.run + 1) or is_script_or_log(path),
             )
         return None if name is None else _show(name)
-
-
-def _list_reads(result: Result) -> tuple[int, ...]:
-    outcomes = () if result.manifest is None else result.manifest.outcomes
-    return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
 
 
 def _show(name: bytes) -> str:

@@ -12,7 +12,7 @@ import tempfile
 import weakref
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -30,6 +30,7 @@ from swarm.dropin.files.writing import Conflict
 from swarm.dropin.lanes.file_summary import Section, Summary
 from swarm.dropin.lanes.output import find_output
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
+from swarm.dropin.pickles.copies import discard
 from swarm.dropin.resuming.history import History
 from swarm.errors import MalformedInput, SwarmError
 from swarm.formatting.paths import show_path
@@ -77,6 +78,17 @@ class Author(NamedTuple):
     is_reused: bool = False
 
 
+class Obstacle(NamedTuple):
+    """A reason why a call's changes cannot all be applied, which completes "because", and its remedy.
+
+    A conflict counts only while the own lane runs calls too.
+    """
+
+    reason: str
+    remedy: str = ""
+    is_conflict: bool = False
+
+
 class Returned:
     """The changes of one task's calls."""
 
@@ -86,11 +98,32 @@ class Returned:
         self._archive: Final = tempfile.SpooledTemporaryFile(_MAX_SPOOLED_BYTES)  # noqa: SIM115
         self._changes: Final[dict[int, list[Stored]]] = collections.defaultdict(list)
         self._problem: str | None = None
-        weakref.finalize(self, _discard, self._archive)
+        weakref.finalize(self, discard, self._archive)
         try:
             self._download(client, task, changes)
         except (SwarmError, OSError) as exc:
             self._problem = str(exc)
+
+    def find_obstacle(self, index: int) -> Obstacle | None:
+        """Check the changes of a call, without any effect."""
+        if self._problem is not None:
+            return Obstacle(f"its files did not arrive:\n{escape_line(self._problem)}")
+        if self._unshared:
+            return Obstacle(*NOTICES.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0]))))
+        for stored in filter(None, map(self._changes.get, (0, index + 1))):
+            with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
+                changes = Changes(stored, self._layout, _program.kept, _program.written)
+                if path := changes.find_refused():
+                    reason = changes.refused[path]
+                    name = escape_line(show_path(Path(path)))
+                    return Obstacle(f"a worker may not change this file:\n{name}: {reason}", _REMEDIES.get(reason, ""))
+                if path := changes.find_conflict():
+                    name = escape_line(show_path(Path(path)))
+                    return Obstacle(f"another call or the program has also changed:\n{name}", is_conflict=True)
+                if path := changes.find_updated():  # a lock on that file would not have bound the worker
+                    name = escape_line(show_path(Path(path)))
+                    return Obstacle(f"it updates a file that a call here may be updating:\n{name}", is_conflict=True)
+        return None
 
     def apply(self, index: int, function: str, author: Author) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""
@@ -158,7 +191,7 @@ class Returned:
 
 def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:
     """Download the changes of a finished task, if it has any."""
-    if observed := _list_observed(result):
+    if observed := _list_observed(result):  # a discarded result does not get here
         with attribute_writes(None, ()):
             _program.too_narrow.add(layout.shared)
             _program.summary.add(Section.UNSHARED, dict.fromkeys(observed))
@@ -193,11 +226,6 @@ def _keep_deleted(top: str) -> None:
         for path in paths:
             _program.kept.keep_replaced(path, path)
         _program.summary.add(Section.RESCUED, dict.fromkeys(paths))
-
-
-def _discard(archive: IO[bytes]) -> None:
-    with contextlib.suppress(OSError):  # the disk is full
-        archive.close()
 
 
 def _summarize(pid: int) -> None:

@@ -43,12 +43,12 @@ class Succession:
         #: The time and the result of each recent count that has found workers.
         self._counts: Final[dict[object, tuple[float, KindSupport]]] = {}
 
-    def connect(self, environment: Mapping[str, str]) -> Client:
+    def connect(self, environment: Mapping[str, str], *, is_optional: bool) -> Client:
         """Return the previous pool's client if it still fits, or else a new one."""
         if environment != self._environment or time.monotonic() - self._ended_at > _MAX_PAUSE_S:
             self.disconnect()
         if self._client is None:
-            self._client = get_connections().PatientClient(environment)
+            self._client = get_connections().PatientClient(environment, is_optional=is_optional)
             self._environment = environment
         return self._client
 

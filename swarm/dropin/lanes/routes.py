@@ -17,9 +17,11 @@ from swarm.content.dropin_format import ERROR
 from swarm.content.layout import Layout
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
+from swarm.dropin.lanes.gaps import Gap, Gaps
 from swarm.dropin.lanes.output import OutputRelay
 from swarm.dropin.lanes.returned_files import Author, receive_changes
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
@@ -41,6 +43,12 @@ class PickledRoute(Route):
 
     def find_missed_variable(self, _result: Result, /) -> str | None:
         """Return a withheld variable that a task has looked for. Its result then does not count."""
+
+    def find_gap(self, _result: Result, /) -> Gap | None:
+        """Return what else a task has lacked, if its calls can run on the own lane instead."""
+
+    def repeat_warnings(self, result: Result) -> None:
+        """Warn of the differences that an earlier run's result has."""
 
     def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
         """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
@@ -72,6 +80,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     own_modules: Collection[str]
     may_pickle: bool
     variables: Variables
+    gaps: Gaps | None = None
 
     def find_missed_variable(self, result: Result) -> str | None:
         if not (self.variables.secret or self.variables.private):
@@ -80,9 +89,19 @@ class SentPickledRoute(PickledRoute, SentRoute):
         failure = "" if result.status is Status.COMPLETED else result.detail or ""
         return self.variables.find_missed(() if report is None else report.observations, failure)
 
+    def find_gap(self, result: Result) -> Gap | None:
+        if self.gaps is None or self.bundle is None or self.code is None or result.status is Status.CANCELLED:
+            return None
+        return self.gaps.judge_task(self.name, result, self.bundle, self.code.bundle)
+
     def review(self, result: Result) -> bool:
         """Inspect a result, unless it does not count."""
-        return self.find_missed_variable(result) is None and SentRoute.review(self, result)
+        if self.find_missed_variable(result) is not None or self.find_gap(result) is not None:
+            return False
+        return SentRoute.review(self, result)
+
+    def repeat_warnings(self, result: Result) -> None:
+        SentRoute.review(self, result)
 
 
 class Outcomes:
@@ -100,6 +119,8 @@ class Outcomes:
         self._route: Final = route
         self._entries: list[Any] = []
         self._error: BaseException | None = None
+        self._is_judged = False
+        self._value_gap: Gap | None = None
         if result.status is Status.COMPLETED:
             self._decode(stream)
         else:
@@ -111,35 +132,75 @@ class Outcomes:
         if isinstance(route, SentPickledRoute) and route.layout.shared:
             self._files = receive_changes(route.relay.client, result, route.layout)
 
-    def read(self, index: int, author: Author) -> tuple[bool, Any]:
-        """Write a call's output and files. Return whether it has succeeded, and its value or exception."""
-        if self._output is not None:
-            self._output.write(index)
-        error = self._error
+    def read(self, index: int, author: Author, gaps: Gaps | None = None) -> tuple[bool, Any]:
+        """Write a call's output and files. Return whether it has succeeded, and its value or exception.
+
+        Raises:
+            NeedsThisMachine: ``gaps`` has discarded the call, and nothing was written.
+        """
+        outcome = None
+        if gaps is not None and not (author.is_reused and author.history.has_applied(author.call)):
+            # A pickle may name one of the call's files, so it is loaded only after those.
+            if not (self._route.may_pickle and self.has_value(index)):
+                outcome = self._unpack(index)
+            self._check(gaps, index, outcome)
+        failure = None
         if self._files is not None:
             try:
                 self._files.apply(index, self._route.name, author)
             except SwarmError as exc:
-                exc.__context__ = error
-                exc.__suppress_context__ = False
-                error = exc.with_traceback(None)
-        if error is None:
-            try:
-                if (raised := _read_raised(self._entries[index])) is None:
-                    return True, self._route._unpack(self._entries[index])
-                error = restore_exception(self.result, Report(raised), unpack=self._route._unpack)
-            except SystemExit:
-                error = BrokenProcessPool("unpickling the result called sys.exit()")
-            except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
-                error = self._describe_unreadable(exc)
-        # The program would not have had such a failure by itself, and it may ignore exceptions.
+                failure = exc.with_traceback(None)
+        if self._output is not None:
+            self._output.write(index)
+        is_success, value = outcome or self._unpack(index)
+        if failure is not None:
+            failure.__context__ = self._error
+            failure.__suppress_context__ = False
+            is_success = False
+            value = failure
+        if not is_success:
+            self._report(value)
+        return is_success, value
+
+    def list_reads(self) -> tuple[int, ...]:
+        """Return ``EnvironmentReport.read_files``."""
+        outcomes = () if self.result.manifest is None else self.result.manifest.outcomes
+        return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
+
+    def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None) -> None:
+        gap = None
+        if outcome is not None and not outcome[0]:
+            gap = gaps.judge_error(self.result, outcome[1])
+        elif not self._is_judged:
+            self._is_judged = True
+            self._value_gap = gaps.judge_value(self.result)
+        gap = gap or self._value_gap
+        if gap is None and self._files is not None:
+            gap = gaps.judge_files(self.result, self._files.find_obstacle(index))
+        if gap is not None:
+            gaps.report(self._route.name, gap)
+            raise NeedsThisMachine
+
+    def _unpack(self, index: int) -> tuple[bool, Any]:
+        if self._error is not None:
+            return False, self._error
+        try:
+            if (raised := _read_raised(self._entries[index])) is None:
+                return True, self._route._unpack(self._entries[index])
+            return False, restore_exception(self.result, Report(raised), unpack=self._route._unpack)
+        except SystemExit:
+            return False, BrokenProcessPool("unpickling the result called sys.exit()")
+        except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
+            return False, self._describe_unreadable(exc)
+
+    def _report(self, error: BaseException) -> None:
+        """Name a failure that the program would not have had by itself, because it may ignore exceptions."""
         if self._output is not None and isinstance(error, SwarmError | OSError | ImportError | MemoryError):
             name = self._route.name
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
             if isinstance(error, SwarmError) and error.hint:
                 cause = escape_line(str(error)) + f"\n{error.hint}"
             NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
-        return False, error
 
     def has_value(self, index: int) -> bool:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None

@@ -14,10 +14,10 @@ from typing import Any, Final
 import psutil
 
 from swarm.client import Client
-from swarm.dropin.lanes.counts import Work
 from swarm.dropin.launcher.budget import Budget
 from swarm.dropin.launcher.progress import Progress
 from swarm.dropin.launcher.proxy import Reply, send
+from swarm.dropin.launcher.summary import JobTotals
 from swarm.jobs.runner import cancel_job
 from swarm.model import JobId
 from swarm.pool import connections
@@ -58,8 +58,8 @@ class Broker:
         self._progress.set_calls(job, finished, total)
         self._progress.note_demand(job, unfinished, processes)
 
-    def finish(self, work: Mapping[JobId, Work], elapsed_s: float, *, has_failed: bool, is_resumed: bool) -> None:
-        self._progress.summarize(work, elapsed_s, has_failed=has_failed, is_resumed=is_resumed)
+    def finish(self) -> JobTotals:
+        return self._progress.finish()
 
     def run(self, listener: socket.socket, pid: int, endings: Sequence[int]) -> None:
         """Serve requests until the program has ended. ``endings`` are descriptors that then become readable."""

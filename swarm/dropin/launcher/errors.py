@@ -13,13 +13,14 @@ from concurrent.futures.process import BrokenProcessPool
 from types import TracebackType
 from typing import Final
 
+from swarm.dropin.loading import load
 from swarm.dropin.notices import LOCAL_HINT
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError, TaskError
 from swarm.formatting.terminal import escape_text, fit
-from swarm.model import INVALID_KEY_CODES
 
 __all__: list[str] = []
 
+_WITH_LOCAL_HINT: Final = "To use workers only when the root answers, use: swarm python --with-local"
 _LOGOUT_HINT: Final = "To stop using this root, run: swarm logout"
 _VARIABLES_HINT: Final = "To stop using this root, unset SWARM_URL and SWARM_KEY."
 
@@ -54,6 +55,8 @@ class SetupErrorHook:
             remedies = ["Ask the operator for an API key, then run: swarm login URL"]
         if LOCAL_HINT not in remedies:
             remedies.append(LOCAL_HINT)
+        if isinstance(error, ApiUnreachable):
+            remedies.append(_WITH_LOCAL_HINT)
         if not isinstance(error, ConfigurationError):
             remedies.append(_LOGOUT_HINT if self._has_saved_login else _VARIABLES_HINT)
         return remedies
@@ -70,7 +73,7 @@ def _find_setup_error(error: BaseException) -> SwarmError | None:
         return None
     if isinstance(error, ConfigurationError | ApiUnreachable):
         return error
-    if isinstance(error, ApiError) and error.code in INVALID_KEY_CODES:
+    if isinstance(error, ApiError) and error.code in load("swarm.model").INVALID_KEY_CODES:
         return error
     return None
 

@@ -37,6 +37,7 @@ def launch_program(
     python_path = os.environ.get("PYTHONPATH", "")
     launch: dict[str, Any] = {"runtime": find_runtime(python), "python_path": python_path, "options": options}
     launch["started_at"] = started_at
+    launch["is_local"] = is_local
     has_root = not is_local and has_login(os.environ)
     launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}
     variables = dict(os.environ, PYTHONPATH=os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path))))

@@ -1,4 +1,4 @@
-"""The progress line and the summary of ``swarm python``.
+"""The progress line of ``swarm python``.
 
 The program writes to the same terminal, so the line has the last row to itself, outside of the scrolling region.
 """
@@ -10,13 +10,12 @@ import contextlib
 import math
 import os
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from swarm.client import Result
-from swarm.dropin.lanes.counts import Work
+from swarm.dropin.launcher.summary import JobTotals
 from swarm.formatting.counts import number_of
-from swarm.formatting.durations import format_run_time
 from swarm.formatting.terminal import escape_line
 from swarm.model import JobId, Status
 from swarm.wire.preparations import PreparationView, summarize_preparations
@@ -28,13 +27,6 @@ _SAVE: Final = "\x1b7"
 _RESTORE: Final = "\x1b8"
 #: Moves down and up again, which scrolls if the cursor is in the last row.
 _MAKE_ROOM: Final = "\x1bD\x1bM"
-#: Splitting calls that are shorter on average would save less than further processes take to start.
-_LONG_CALL_S: Final = 3.0
-_SPLIT_ADVICE: Final = (
-    "It made at most {peak} at a time, but the pool had {processes:,} processes.\n"
-    "To use them all, split the work into at least {processes:,} calls that run together.\n"
-    "Note that os.cpu_count() counts only the cores of this machine."
-)
 
 
 class Progress:
@@ -112,38 +104,18 @@ class Progress:
             self._rows = rows
             os.write(_STDERR, text.encode())
 
-    def summarize(self, work: Mapping[JobId, Work], elapsed_s: float, *, has_failed: bool, is_resumed: bool) -> None:
+    def finish(self) -> JobTotals:
+        """Give the last row back, and return what the summary needs."""
         self._unfinished.clear()
         self.draw(is_visible=False)
-        if has_failed:
-            return
-        if self.is_local is None:
-            summary = "Nothing ran on workers, because the program used no pool of processes."
-        elif self.is_terminal and self._workers:
-            summary = self.describe_run(work, elapsed_s, is_resumed=is_resumed)
-        else:
-            return
-        with contextlib.suppress(OSError):
-            os.write(_STDERR, f"{summary}\n".encode())
-
-    def describe_run(self, work: Mapping[JobId, Work], elapsed_s: float, *, is_resumed: bool = False) -> str:
-        """Return the summary. ``work`` lacks the jobs of ``swarm.Pool`` and those of the program's forks."""
-        machines = self._describe_machines()
-        if not self._results.keys() <= work.keys():
-            return f"{number_of(self._finished[Status.COMPLETED], 'task', grouped=True)} completed on {machines}."
-        calls = sum(one.calls for one in work.values())
-        took_s = sum(one.took_s for one in work.values())
-        summary = (
-            f"{number_of(calls, 'call', grouped=True)} on {machines} took {format_run_time(took_s)} in total; "
-            f"the program took {format_run_time(elapsed_s)}."
+        return JobTotals(
+            jobs=frozenset(self._results),
+            tasks=self._finished[Status.COMPLETED],
+            machines=len(self._workers),
+            is_local=bool(self.is_local),
+            peak_calls=self._peak_calls,
+            processes=self._processes,
         )
-        # A resumed run makes only the calls that remain, and python would not use this machine any better.
-        if is_resumed or self.is_local or not calls or took_s / calls < _LONG_CALL_S:
-            return summary
-        if 0 < self._peak_calls < self._processes:
-            peak = number_of(self._peak_calls, "long call", grouped=True)
-            return f"{summary}\n{_SPLIT_ADVICE.format(peak=peak, processes=self._processes)}"
-        return summary
 
     def _describe_counts(self) -> str:
         counts = [self._calls.get(job, (self._results[job], None)) for job in +self._unfinished]

@@ -37,7 +37,13 @@ class Reply(enum.Enum):
 
 
 class Proxy:
-    """An object in the broker, such as a ``Client``."""
+    """An object in the broker, such as a ``Client``.
+
+    Attributes:
+        has_answered: The broker has started, and has answered some request.
+    """
+
+    has_answered = False
 
     def __init__(self, address: str, number: int) -> None:
         self._address: Final = address
@@ -59,9 +65,15 @@ class Proxy:
         self.is_closed = True
         self._call("close")
 
+    def wake(self) -> None:
+        """Make a dormant broker start, without waiting for it."""
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
+            connection.connect(self._address)
+
     def _call(self, name: str, /, *args: Any, **kwargs: Any) -> Any:
         replies = self._exchange((self._number, name, args, kwargs))
         reply, value = next(replies)
+        Proxy.has_answered = True
         if reply is Reply.ITERATOR:
             return (item for _, item in replies)
         replies.close()

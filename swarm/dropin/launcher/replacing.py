@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import atexit
 import concurrent.futures
+import contextlib
+import functools
 import inspect
 import logging
 import multiprocessing.pool
@@ -13,22 +15,25 @@ import time
 from collections.abc import Mapping, Sequence
 from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder
 from types import ModuleType
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from swarm.dropin.executor import ProcessPoolExecutor
-from swarm.dropin.guest.runner import is_child
-from swarm.dropin.lanes.counts import WORK
-from swarm.dropin.lanes.places import INTERPRETER_VARIABLES
-from swarm.dropin.launcher.dry_run import list_and_exit
+from swarm.dropin.guest.layers import is_child
+from swarm.dropin.lanes.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.launcher.errors import SetupErrorHook
-from swarm.dropin.launcher.proxy import Proxy
+from swarm.dropin.launcher.summary import JobTotals, describe_run
+from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
+from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
-from swarm.pool.executor import close_in_process
-from swarm.pool.swarms import replace_connections
+from swarm.pool.processes import BROKER, close_in_process
 
 __all__: list[str] = []
+
+_STDERR: Final = 2
+#: The proxy for the broker, once something has needed that.
+_brokers: Final[list[Any]] = []
 
 
 def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> None:
@@ -41,28 +46,45 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     if "SWARM_LAUNCH_CHILD" in os.environ:  # a process of the local swarm needs only the modules
         return
     if "address" not in launch:
-        list_and_exit(launch["options"])
-    INTERPRETER_VARIABLES.update(variables, SWARM_LAUNCH_CHILD="1")
+        load("swarm.dropin.launcher.dry_run").list_and_exit(launch["options"])
+    LAUNCH.is_local = launch["is_local"]
+    LAUNCH.variables.update(variables, SWARM_LAUNCH_CHILD="1")
     DEFAULTS.update(launch["options"])
-    broker = Proxy(launch["address"], 0)
-    replace_connections(broker)
+    BROKER.append(functools.partial(_open_broker, launch["address"]))
     _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
     _replace_class(multiprocessing.pool.Pool, Pool)
     sys.meta_path.insert(0, _JoblibFinder())
     _detach_logger(logging.getLogger("swarm.pool"))
     has_file = sys.argv[0] not in ("-c", "-", "")
-    atexit.register(close_in_process, os.getpid(), lambda: _finish(broker, launch["started_at"], has_file=has_file))
+    atexit.register(close_in_process, os.getpid(), lambda: _finish(launch["started_at"], has_file=has_file))
 
 
 def shorten_setup_errors(launch: Mapping[str, Any]) -> None:
     sys.excepthook = SetupErrorHook(**launch["login"])
 
 
-def _finish(broker: Proxy, started_at: float, *, has_file: bool) -> None:
+def _open_broker(address: str) -> Any:
+    if not _brokers:
+        _brokers.append(load("swarm.dropin.launcher.proxy").Proxy(address, 0))
+    return _brokers[0]
+
+
+def _finish(started_at: float, *, has_file: bool) -> None:
+    elapsed_s = time.monotonic() - started_at
+    has_broker = bool(_brokers) and _brokers[0].has_answered  # the program must not wait for it to start
+    totals = _brokers[0].finish() if has_broker else JobTotals()
     # The main module gets its own loader once Python has found the script or the module.
     is_missing = has_file and getattr(sys.modules.get("__main__"), "__loader__", None) is BuiltinImporter
-    has_failed = is_missing or hasattr(sys, "last_value")
-    broker.finish(dict(WORK), time.monotonic() - started_at, has_failed=has_failed, is_resumed=DEFAULTS["resume"])
+    if is_missing or hasattr(sys, "last_value"):
+        return
+    summary = None
+    if not (POOLS.count or has_broker):
+        summary = "Nothing ran on workers, because the program used no pool of processes."
+    elif os.isatty(_STDERR) and os.environ.get("TERM") != "dumb":
+        summary = describe_run(OWN_WORK, WORK, totals, POOLS, elapsed_s, is_resumed=DEFAULTS["resume"])
+    if summary is not None:
+        with contextlib.suppress(OSError):
+            os.write(_STDERR, f"{summary}\n".encode())
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

@@ -13,6 +13,7 @@ from cachetools import LRUCache
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import Pickled, digest_stable, has_volatile, is_definition
 from swarm.dropin.pickles.state import State
+from swarm.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from swarm.content.call_values import InputFile
@@ -28,21 +29,48 @@ _MAX_KNOWN_BYTES: Final = 32_000_000
 _MAX_PACKED: Final = 16
 #: A task lists each of its uploaded parts, and its size is limited.
 MAX_PARTS: Final = 64
-_NUMBERS: Final = frozenset({bool, float, int})
 
 
 @attrs.define(eq=False)
 class Part:
-    """A pickle, or its upload."""
+    """A pickle.
 
-    #: A digest that is the same in every run.
+    Attributes:
+        fingerprint: A digest that is the same in every run.
+        data: None once it has left memory.
+        copy: Reads it from a temporary file.
+        upload: Its upload, which the program cannot download.
+        is_checked: It has been searched for secrets.
+        is_used: It has been sent within a task.
+        is_held: It has been counted among the memory of the own lane's calls.
+    """
+
     fingerprint: bytes
-    source: bytes | InputFile
+    data: bytes | None
+    size_bytes: int
+    copy: Callable[[], bytes] | None = None
+    upload: InputFile | None = None
+    is_checked: bool = False
     is_used: bool = False
+    is_held: bool = False
+
+    @property
+    def source(self) -> bytes | InputFile:
+        """What a task has of it."""
+        return self.upload or self.read()
 
     @property
     def inline_bytes(self) -> int:
-        return len(self.source) if isinstance(self.source, bytes) else 0
+        return 0 if self.upload else self.size_bytes
+
+    def read(self) -> bytes:
+        if (data := self.data) is not None:
+            return data
+        if self.copy is None:
+            raise ConfigurationError(
+                "the call cannot run on this machine, because TMPDIR had no space for a copy of its arguments"
+            )
+        return self.copy()
 
 
 class Parts:
@@ -53,16 +81,15 @@ class Parts:
         #: Comparing a pickle with an earlier one is much faster than hashing it.
         self._recent: Final[LRUCache[bytes, tuple[bytes, Part]]] = LRUCache(_MAX_KNOWN_BYTES, lambda one: len(one[0]))
 
-    def find(self, data: bytes, check: Callable[[bytes], None]) -> Part:
-        """Return the part that has a pickle. ``check`` gets the pickle if it is new."""
+    def find(self, data: bytes) -> Part:
+        """Return the part that has a pickle."""
         sample = data[:: len(data) // 61 + 1]
         if (recent := self._recent.get(sample)) is not None and recent[0] == data:
             return recent[1]
         digest = hashlib.sha256(data).digest()
         if (part := self._known.get(digest)) is None:
-            check(data)
             fingerprint = digest_stable(data) if has_volatile(data) else digest
-            part = self._known[digest] = Part(fingerprint, data)
+            part = self._known[digest] = Part(fingerprint, data, len(data))
         elif MIN_PART_BYTES <= len(data) <= _MAX_KNOWN_BYTES:
             self._recent[sample] = data, part
         return part
@@ -78,14 +105,12 @@ class CallPickler:
     """A pickler of consecutive calls. It assumes that their objects are unchanged until ``forget`` is called.
 
     Args:
-        check: Raises an exception if a pickle must not be sent.
         scope: Returns the context manager within which each call runs.
     """
 
-    def __init__(self, state: State, parts: Parts, check: Callable[[bytes], None], scope: object) -> None:
+    def __init__(self, state: State, parts: Parts, scope: object) -> None:
         self._state: Final = state
         self._parts: Final = parts
-        self._check: Final = check
         self._scope: Final = scope
         #: The parts of the previous call. Each may refer to objects in those before it.
         self._chain: Final[list[_Link]] = []
@@ -109,8 +134,6 @@ class CallPickler:
             while len(data := (pickled := self._pickle(arguments, count)).data) > MAX_INLINE_PART_BYTES:
                 self._link(count, arguments, pickled)
                 count += 1
-        if kwargs or not _NUMBERS.issuperset(map(type, args)):  # the search would slow down the shortest calls
-            self._check(data)
         return [link.part for link in chain[:count]], data
 
     def forget(self) -> None:
@@ -122,7 +145,7 @@ class CallPickler:
         return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]])
 
     def _link(self, position: int, value: object, pickled: Pickled) -> None:
-        self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data, self._check))]
+        self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data))]
 
 
 def are_plain(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
@@ -143,4 +166,4 @@ def _list_candidates(values: Iterable[Any], depth: int) -> Iterator[object]:
 
 
 def _weigh(part: Part) -> int:
-    return MIN_PART_BYTES + (0 if part.inline_bytes > MAX_INLINE_PART_BYTES else part.inline_bytes)
+    return MIN_PART_BYTES + (0 if part.size_bytes > MAX_INLINE_PART_BYTES else part.size_bytes)

@@ -25,7 +25,7 @@ _SHARED: Final = {
 
 
 class NeedsThisMachine(Exception):
-    """A pool must become a standard one. The message names what it uses, such as ``a lock``."""
+    """Calls must be left to the own lane. The message names what they use, such as ``a lock``."""
 
 
 def check_portable(value: Any) -> None:
@@ -34,7 +34,7 @@ def check_portable(value: Any) -> None:
     for base in kind.__mro__:
         if base.__module__ in _SHARED:
             raise NeedsThisMachine(_SHARED[base.__module__])
-    if _is_mapped(value):
+    if _is_mapped(value) or (kind.__module__.startswith("torch") and _is_shared_tensor(value)):
         raise NeedsThisMachine(SHARED_MEMORY)
     if is_own_file(value):
         raise NeedsThisMachine("an open file or socket")
@@ -57,3 +57,7 @@ def _is_mapped(value: Any) -> bool:
     if any(base.__module__ == "_ctypes" for base in type(value).__mro__):
         return hasattr(value, "_wrapper")
     return type(value) is mmap.mmap
+
+
+def _is_shared_tensor(value: Any) -> bool:
+    return issubclass(type(value), sys.modules["torch"].Tensor) and not value.is_sparse and bool(value.is_shared())

@@ -14,11 +14,12 @@ import enum
 import functools
 import importlib.util
 import io
+import os
 import re
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from multiprocessing.pool import Pool
 from pathlib import Path
@@ -35,7 +36,7 @@ from swarm.dropin.encoding.pickling import (
     find_main_name,
     is_definition,
 )
-from swarm.dropin.guest import runner
+from swarm.dropin.guest import layers
 from swarm.dropin.pickles.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable, is_own_file
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import SITE_DIRECTORIES
@@ -54,6 +55,7 @@ _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
 _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
 #: Beyond this, the pickle of a class or a function has data rather than code.
 _MAX_DEFINITION_BYTES: Final = 1_000_000
+_STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
 _SCRIPT: Final = "the top level of the script"
 
 
@@ -68,7 +70,7 @@ class Global(NamedTuple):
 
 
 class Layer(NamedTuple):
-    """Pickled steps for ``runner``, the names of the values in them, and the names of those that cannot be pickled."""
+    """Pickled steps, the names of the values in them, and the names of those that cannot be pickled."""
 
     data: bytes
     sent: list[str]
@@ -81,6 +83,7 @@ class State:
     Args:
         check: Gets each pickle with a description, and raises an exception if it must not be sent.
         has_options: Processes also get the options of libraries.
+        origin: An earlier state, whose bindings this one gets instead of the present ones. See ``follow``.
 
     Attributes:
         modules: The modules that a process needs for the pickles so far.
@@ -89,19 +92,44 @@ class State:
         words: Its words, in capitals, including those in strings.
         fingerprints: The digest of each value that they use, by its description.
         generators: The globals among those that generate random numbers.
+        values: The globals that have been found.
+        digests: Those of them that ``digest_globals`` has digested, if that was possible.
+        stored: Those that the code assigns to.
+        line: The line of the main module that was running.
     """
 
-    def __init__(self, check: Callable[[bytes, str], None], *, has_options: bool = True) -> None:
+    def __init__(
+        self,
+        check: Callable[[bytes, str], None] | None = None,
+        *,
+        has_options: bool = True,
+        origin: State | None = None,
+    ) -> None:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
         self.generators: Final[set[str]] = set()
-        self._check: Final = check
-        self._namespaces: Final = {name: _copy_globals(name) for name in list(sys.modules) if _is_own(name)}
-        self._options: Final = library_options.read_options() if has_options else {}
-        self._line: Final = _find_main_line()
+        self.values: Final[dict[Global, object]] = {}
+        self.digests: Final[dict[Global, bytes | None]] = {}
+        self.stored: Final[set[Global]] = set()
+        self.line: Final[int] = _find_main_line() if origin is None else origin.line
+        self._check: Final = check or (lambda _data, _subject: None)
+        self._is_checked: Final = check is not None
+        self._origin: Final = origin
+        self._namespaces: dict[str, dict[str, Any]]
+        self._all_options: dict[str, Any]
+        if origin is None:
+            self._namespaces = {name: _copy_globals(name) for name in _list_own_modules()}
+            self._all_options = library_options.read_options() if has_options else {}
+        else:
+            self._namespaces = {name: dict(namespace) for name, namespace in origin._namespaces.items()}
+            self._all_options = origin._all_options
+        self._options: Final = dict(self._all_options)
+        #: The definitions and modules that have added something, and the number of the origin's that were followed.
+        self._found: Final[list[object]] = []
+        self._followed = 0
         self._visited: Final[set[Global]] = set()
         self._pending: Final[collections.deque[tuple[Global, object]]] = collections.deque()
         self._scanned: Final[dict[int, object]] = {}
@@ -117,6 +145,18 @@ class State:
         """Pickle a function or arguments, and note the globals that they use."""
         return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
 
+    def follow(self) -> None:
+        """Note what the origin's pickles use, as if this state had made them."""
+        assert self._origin is not None  # noqa: S101
+        for value in self._origin._found[self._followed :]:
+            self._inspect(value)
+            self._followed += 1
+        for module in self._origin.modules - self.modules:
+            self._add_module(module)
+
+    def list_main_names(self) -> set[str]:
+        return set(self._namespaces[MAIN])
+
     def measure(self) -> tuple[int, ...]:
         """Return a value that changes whenever a pickle needs something new."""
         return len(self._visited), len(self.modules), len(self.names), len(self.words), len(self._referenced)
@@ -125,12 +165,14 @@ class State:
         """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
         for namespace in self._namespaces.values():
             namespace.clear()
+        self.values.clear()
+        self._found.clear()
         self._pending.clear()
         self._scanned.clear()
         self._unpicklable.clear()
         self._pickler.clear_memo()
 
-    def pickle_step(self, function: Callable[..., None], *args: object) -> bytes:
+    def pickle_step(self, function: Callable[..., object], *args: object) -> bytes:
         """Return a part of the next layer that calls a function."""
         return self._pickler.dumps((function, args))
 
@@ -151,28 +193,45 @@ class State:
                 submodules += self._follow_attributes()
         if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
             raise NeedsThisMachine(SHARED_MEMORY)
-        steps = [self.pickle_step(runner.import_submodule, name) for name in submodules]
+        steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
         ordered = (*(key for key, value in values.items() if not _is_data(value)), *reversed(data))
-        assignments = [(runner.set_global, (*key, values[key])) for key in ordered]
+        assignments = [(layers.set_global, (*key, values[key])) for key in ordered]
         pickles = self._pickler.dumps_all([*assignments, *self._take_options()], prefix=b"".join(steps))
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
 
-    def digest_globals(self) -> None:
-        """Update ``fingerprints`` for a fork, which needs no layers."""
+    def digest_globals(self, on_found: Callable[[Global, object], None] | None = None) -> None:
+        """Update ``fingerprints`` for a fork, which needs no layers. ``on_found`` first gets each new global."""
         while self._pending or not self._is_complete:
             if self._pending:
                 key, value = self._pending.popleft()
-                self.digest_value(_describe(key, value), value, self._list_known(key))
+                if on_found is not None:
+                    on_found(key, value)
+                self.digests[key] = self.digest_value(describe_global(key, value), value, self._list_known(key))
             else:
                 list(self._follow_attributes())
         list(self._take_options())
 
-    def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> None:
-        self.fingerprints[description] = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
+    def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> bytes | None:
+        """Add a value to ``fingerprints``, and return its digest. Without one, its fingerprint is random."""
+        digest = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
+        self.fingerprints[description] = digest or os.urandom(16)
+        return digest
+
+    def digest_again(self, key: Global | None, value: object) -> bytes | None:
+        """Return the present digest of a global, or without a key, of any other value."""
+        return digest_inherited(value, self._namespaces[MAIN] if key is None else self._list_known(key), None)
+
+    def has_new_definitions(self, names: Container[str]) -> bool:
+        """Return whether the main module has a function or class that is newer than this state, or lacks some names."""
+        for name, value in list(vars(sys.modules[MAIN]).items()):
+            is_new = name not in names or self._namespaces[MAIN].get(name) is not value
+            if is_new and is_definition(value) and getattr(value, "__module__", None) == MAIN:
+                return True
+        return False
 
     def list_loaded(self) -> set[str]:
         """Return the program's loaded modules, apart from the main one."""
@@ -206,7 +265,7 @@ class State:
         self._check(describe_strings({key.name: value}), f"the global {key}")
         if not _is_data(value):  # a class's fields and a function's defaults are not in any code object
             self.words.update(list_words(data[:_MAX_DEFINITION_BYTES].decode("ascii", "replace")))
-        self.add_fingerprint(_describe(key, value), data)
+        self.add_fingerprint(describe_global(key, value), data)
         return True
 
     def _pickle_failures(self, failures: Mapping[Global, object]) -> Iterator[bytes]:
@@ -215,12 +274,12 @@ class State:
         if in_main:
             code = self._compile_script(set(in_main))
             self._unpicklable.update(in_main)
-            step = self.pickle_step(runner.run_script, code)
+            step = self.pickle_step(layers.run_script, code)
             self._check(step, _SCRIPT)
             self.add_fingerprint("the start of the script", step)
             yield step
         for key, value in failures.items():
-            yield self.pickle_step(runner.check_global, *key, type(value).__qualname__)
+            yield self.pickle_step(layers.check_global, *key, type(value).__qualname__)
 
     def _compile_script(self, names: set[str]) -> CodeType:
         """Compile the statements of the main module that had run, outside of its guard, and that set some globals."""
@@ -229,9 +288,9 @@ class State:
         with contextlib.suppress(OSError, SyntaxError):
             statements = ast.parse(Path(file).read_bytes()).body
         guarded = list_assigned(filter(is_main_guard, statements))
-        statements = [one for one in statements if (one.end_lineno or 0) < self._line and not is_main_guard(one)]
+        statements = [one for one in statements if (one.end_lineno or 0) < self.line and not is_main_guard(one)]
         code = compile(ast.Module(statements, []), file, "exec", dont_inherit=True)
-        stored = {step.argval for step in dis.get_instructions(code) if step.opname in ("STORE_NAME", "STORE_GLOBAL")}
+        stored = list_bound(code)
         if missing := names - (stored - guarded):
             raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
@@ -243,15 +302,20 @@ class State:
 
     def _inspect(self, value: Any) -> None:
         check_portable(value)
-        if issubclass(type(value), ModuleType):
+        is_module = issubclass(type(value), ModuleType)
+        if not (is_module or is_definition(value)):
+            self._add_module(type(value).__module__)
+            return
+        earlier = self.measure(), len(self._scanned)
+        if is_module:
             self._refer_to(value.__name__)
-        elif is_definition(value):
+        else:
             self._add_module(getattr(value, "__module__", None))
             if name := find_main_name(value, self._namespaces[MAIN]):
                 self._add_global(MAIN, name.partition(".")[0])
             self._scan(value)
-        else:
-            self._add_module(type(value).__module__)
+        if (self.measure(), len(self._scanned)) != earlier:
+            self._found.append(value)
 
     def _add_module(self, name: object) -> None:
         if isinstance(name, str) and name != MAIN and name not in self.modules:
@@ -277,6 +341,7 @@ class State:
     def _add_value(self, key: Global, value: object) -> None:
         if key not in self._visited:
             self._visited.add(key)
+            self.values[key] = value
             if type(value).__name__ in ("Generator", "Random", "RandomState"):
                 self.generators.add(str(key))
             self._pending.append((key, value))
@@ -289,7 +354,7 @@ class State:
         self._scanned[id(identity)] = identity
         if type(value) is FunctionType and _is_own(module := value.__globals__.get("__name__", "")):
             self._scan_code(value.__code__, module)
-            if module == MAIN:
+            if module == MAIN and self._is_checked:  # reading the source is slow
                 self._check(describe_function(value), f"the global {value.__qualname__.partition('.')[0]}")
         module = getattr(value, "__module__", None)
         if module == MAIN and isinstance(value, type):
@@ -311,9 +376,9 @@ class State:
         for name in names:
             self._add_global(module, name)
         # What a process stores must not be overwritten by a later layer, if the program binds the same name.
-        self._visited.update(
-            Global(module, one.argval) for one in dis.get_instructions(code) if one.opname == "STORE_GLOBAL"
-        )
+        stored = {Global(module, one.argval) for one in _list_steps(code) if one.opname == "STORE_GLOBAL"}
+        self.stored.update(stored)
+        self._visited.update(stored)
         if not _ATTRIBUTE_LOOKUPS.isdisjoint(code.co_names):
             for other in map(namespace.get, names):
                 if type(other) is ModuleType and _is_own(other.__name__):
@@ -355,6 +420,16 @@ def _copy_globals(module: str) -> dict[str, Any]:
     return {name: value for name, value in dict(vars(sys.modules[module])).items() if not is_own_file(value)}
 
 
+def _list_own_modules() -> list[str]:
+    """Return the program's loaded modules. Most programs have thousands of others, and may create many pools."""
+    return _select_own(tuple(sys.modules))
+
+
+@functools.lru_cache(maxsize=1)
+def _select_own(names: tuple[str, ...]) -> list[str]:
+    return list(filter(_is_own, names))
+
+
 def _is_own(name: str) -> bool:
     """Return whether a loaded module belongs to the program, rather than to Python or an installed package."""
     module = sys.modules.get(name)
@@ -366,15 +441,28 @@ def _is_own(name: str) -> bool:
 @functools.cache
 def _is_own_module(name: str, module: ModuleType) -> bool:
     spec = vars(module).get("__spec__")
-    if spec is None or spec.name != name or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):
+    if spec is None or spec.name != name or name.partition(".")[0] == "swarm":
+        return False
+    if str(spec.origin).startswith(_STANDARD_LIBRARY) or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):
         return False
     found = identify(name, spec)
     return found is not None and found.distribution is None
 
 
+@functools.lru_cache(maxsize=1000)
+def _list_steps(code: CodeType) -> list[dis.Instruction]:
+    """Return the instructions of some code. Disassembling is slow, and a program may create many pools."""
+    return list(dis.get_instructions(code))
+
+
+def list_bound(code: CodeType) -> set[str]:
+    """Return the globals that the code of a module binds."""
+    return {step.argval for step in _list_steps(code) if step.opname in ("STORE_NAME", "STORE_GLOBAL")}
+
+
 def _list_globals(code: CodeType, namespace: Mapping[str, Any]) -> list[str]:
     """Return the globals that some code may use."""
-    names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_OPERATIONS]
+    names = [step.argval for step in _list_steps(code) if step.opname in _GLOBAL_OPERATIONS]
     if not _OWN_LOOKUPS.isdisjoint(names) or {"modules", "__name__"}.issubset(code.co_names):
         return [name for name, value in namespace.items() if _is_usable(value)]
     if not {"query", "eval"}.isdisjoint(code.co_names):
@@ -397,7 +485,7 @@ def _check_class_hooks(kind: type) -> None:
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
 
 
-def _describe(key: Global, value: object) -> str:
+def describe_global(key: Global, value: object) -> str:
     return f"the global {key}" if _is_data(value) else f"the code of {key}"
 
 
@@ -429,7 +517,7 @@ def _list_attributes(owner: Any) -> Iterator[tuple[str, object]]:
 
 def _list_imports(code: CodeType, namespace: Mapping[str, Any]) -> Iterator[str]:
     """Yield the modules that the import statements of some code may name."""
-    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    steps = [step for step in _list_steps(code) if step.opname != "EXTENDED_ARG"]
     for level, members, step in zip(steps, steps[1:], steps[2:], strict=False):
         if step.opname == "IMPORT_NAME":
             with contextlib.suppress(ImportError):

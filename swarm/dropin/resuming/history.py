@@ -42,6 +42,7 @@ from swarm.dropin.resuming.records import (
 
 __all__: list[str] = []
 
+_NEARBY_BYTES: Final = 65_536
 _POSITION: Final = operator.attrgetter("position")
 
 
@@ -86,9 +87,8 @@ class History:
         self._unread: Final[dict[tuple[int, int], Event]] = {}
         #: Those of them whose files have turned out to be inputs, by the run.
         self._replaced_inputs: Final[dict[int, list[Event]]] = collections.defaultdict(list)
-        #: The offsets of the appends that this run has made or found, and the files to which it has appended.
+        #: The offsets of the appends that this run has made or found.
         self._claimed: Final[dict[bytes, set[int]]] = collections.defaultdict(set)
-        self._extended: Final[set[bytes]] = set()
         #: The valid calls of earlier runs that have been submitted again, and the last of them to write each path.
         self._repeated: Final[set[int]] = set()
         self._restored: Final[dict[bytes, int]] = {}
@@ -143,7 +143,6 @@ class History:
             if entry.action is Action.APPEND:
                 offset = max(0, identify(entry.raw_path, math.inf).size_bytes)
                 self._claimed[entry.raw_path].add(offset)
-                self._extended.add(entry.raw_path)
             events.append(self._create(entry.raw_path, call, None, offset))
         self._save(events)
         saved = None
@@ -161,7 +160,12 @@ class History:
 
     def list_repeated_appends(self) -> list[bytes]:
         """Return the files that this run has appended to, and that also have appends which are not its calls'."""
-        return [path for path in self._extended if self._appends[path].keys() - self._claimed[path]]
+        paths = []
+        for path, appends in self._appends.items():
+            # Calls on this machine append directly, so only the file's time shows that.
+            if appends.keys() - self._claimed[path] and identify(path, math.inf).changed_ns >= self._started_ns:
+                paths.append(path)
+        return paths
 
     def has_applied(self, call: int) -> bool:
         return call in self._by_author
@@ -256,8 +260,7 @@ class History:
         for event in self._by_author.get(call, ()):
             if event.offset is not None and self._appends[entry.raw_path].get(event.offset) == call:
                 with contextlib.suppress(OSError):  # the file is shorter
-                    found = digest_pieces(read_file(entry.path, event.offset, entry.size_bytes))
-                    if found == digest_pieces(change.read()):
+                    if _has_append(change, event.offset):
                         self._claimed[entry.raw_path].add(event.offset)
                         return True
         return False
@@ -299,6 +302,16 @@ class History:
     def _recheck(self, path: bytes) -> None:
         for comparison in self._comparisons.values():
             comparison.unchecked.add(path)
+
+
+def _has_append(change: Stored, offset: int) -> bool:
+    """Return whether a file has an append at an offset, or just behind one that the own lane made at the same time."""
+    entry = change.entry
+    if entry.size_bytes > _NEARBY_BYTES:
+        return digest_pieces(read_file(entry.path, offset, entry.size_bytes)) == digest_pieces(change.read())
+    with open(entry.path, "rb") as file:
+        file.seek(offset)
+        return b"".join(change.read()) in file.read(entry.size_bytes + _NEARBY_BYTES)
 
 
 def _identify_stamp(stamp: Stamp | None) -> Identity:

@@ -10,10 +10,10 @@ import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from swarm.dropin.files.writing import KEPT_S, open_state_directory
-from swarm.dropin.resuming.records import Record, Started, append_record, read_records
+from swarm.dropin.resuming.records import Record, Returned, Started, TaskKey, append_record, read_records
 
 __all__: list[str] = []
 
@@ -48,6 +48,8 @@ class Journal:
         self.follows_unfinished = False
         self.path: Path | None = None
         self._descriptor = -1
+        #: The offset and the size of each task's values. They may not all fit in memory.
+        self._values: Final[dict[TaskKey, tuple[int, int]]] = {}
         with self._survive_errors():
             self._open(directory, arguments, is_resumed=is_resumed)
 
@@ -55,6 +57,13 @@ class Journal:
         if self.path is not None:
             with self._survive_errors():
                 append_record(self._descriptor, record)
+
+    def read_values(self, task: TaskKey) -> bytes | None:
+        """Return the pickled values of an earlier task of the own lane, if they were kept."""
+        if task not in self._values:
+            return None
+        offset, size_bytes = self._values[task]
+        return os.pread(self._descriptor, size_bytes, offset)  # closing another descriptor would release the lock
 
     def mark(self, *, is_finished: bool) -> None:
         if self.path is not None:
@@ -83,17 +92,24 @@ class Journal:
             path = previous
             self.ended_ns = path.stat().st_mtime_ns + _LAST_WRITE_NS
             with path.open("r+b") as file:
-                self.records = list(read_records(file))
+                self._read(file)
                 file.truncate(file.tell())
         elif same:
             self.follows_unfinished = same[0].with_suffix(_UNFINISHED).exists()
-        self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
         fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
         self.path = path
         for old in same[1:]:
             _delete(old)
         with contextlib.suppress(OSError):  # this run's journal does not depend on it
             _delete_old(folder.parent, own=path)
+
+    def _read(self, file: BinaryIO) -> None:
+        for record in read_records(file):
+            if isinstance(record, Returned):  # it ends with its data
+                self._values[record.task] = (file.tell() - len(record.data), len(record.data))
+            else:
+                self.records.append(record)
 
     @contextlib.contextmanager
     def _survive_errors(self) -> Iterator[None]:

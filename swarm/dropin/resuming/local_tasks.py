@@ -13,9 +13,12 @@ from typing import Final
 
 import attrs
 
+from swarm.content.file_archive import digest_tail
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
+    Changed,
+    Event,
     Identity,
     Observation,
     Opened,
@@ -24,6 +27,7 @@ from swarm.dropin.resuming.records import (
     TaskKey,
     Witnessed,
     identify,
+    is_call,
     observe,
 )
 
@@ -42,6 +46,17 @@ class _Output:
     run: int = 0
     #: The tasks of the last run that were interrupted while they wrote it.
     writers: set[TaskKey] = attrs.field(factory=set)
+    #: If calls append to it, and it was intact when this run began: its size then, and the digest of its end.
+    start: tuple[int, bytes] | None = None
+
+    def update(self, identity: Identity) -> None:
+        """Keep the latest version. Several appends may fall within one tick of the clock."""
+        known = self.identity
+        if identity.size_bytes < 0 or (identity.changed_ns, identity.size_bytes) >= (
+            known.changed_ns,
+            known.size_bytes,
+        ):
+            self.identity = identity
 
 
 class LocalTasks:
@@ -72,9 +87,29 @@ class LocalTasks:
                 self._add_opened(record, run)
             elif isinstance(record, Witnessed):
                 self._add_finished(record, run)
+            elif isinstance(record, Changed):
+                self._add_returned(record.events)
+        for path in set(self.appended.values()):
+            with contextlib.suppress(OSError):
+                if self._is_intact(path, run):
+                    size_bytes = os.path.getsize(path)
+                    self.outputs[path].start = (size_bytes, digest_tail(os.fsdecode(path), size_bytes))
+
+    def covers(self, task: TaskKey, path: bytes, run: int) -> bool:
+        """Return whether a changed shared file leaves a task of some run valid, because local calls have written it.
+
+        A local task's own record says whether it has read the file. A worker's task may have read any file.
+        """
+        return path in self.outputs and (task in self._tasks or self._is_intact(path, run))
 
     def is_complete(self, task: TaskKey) -> bool:
         return task in self._tasks and self._tasks[task][0].output is not None
+
+    def explain_gap(self, task: TaskKey) -> str:
+        """Return the reason why a task's record is not complete."""
+        if task in self._tasks and self._tasks[task][0].is_abandoned:
+            return "recording them would have slowed the run down; use --resume from the first run"
+        return "their output was not recorded"
 
     def begin_submission(self, *, starts_map: bool) -> None:
         """Check again for each map, and otherwise for up to half of the time, because the program may change files."""
@@ -112,8 +147,19 @@ class LocalTasks:
         for path, identity in record.written.items():
             output = self.outputs.setdefault(path, _Output())
             output.writers.discard(record.task)
-            if identity.size_bytes < 0 or identity.changed_ns >= output.identity.changed_ns:
-                output.identity = identity
+            output.update(identity)
+
+    def _add_returned(self, events: Iterable[Event]) -> None:
+        """Note what workers' calls have done to the outputs. Calls on both lanes may append to one file."""
+        for event in events:
+            if (output := self.outputs.get(event.path)) is None or not is_call(event.author):
+                continue
+            writer = ("", event.author)
+            if event.identity is None:
+                output.writers.add(writer)
+            else:
+                output.writers.discard(writer)
+                output.update(event.identity)
 
     def _compare(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
         record, run, count = self._tasks[task]
@@ -123,7 +169,18 @@ class LocalTasks:
             if not self._holds(observation, run) and not is_ignored(observation.name):
                 return observation.name
             self._checked[job] += 1
-        return next((path for path in record.written if not self._is_intact(path, run) and not is_ignored(path)), None)
+        changed = (path for path in record.written if not (self._is_intact(path, run) or self._has_grown(path, run)))
+        return next((path for path in changed if not is_ignored(path)), None)
+
+    def _has_grown(self, path: bytes, run: int) -> bool:
+        """Return whether this run has only appended to an output."""
+        output = self.outputs[path]
+        if output.start is None or output.run > run:
+            return False
+        size_bytes, digest = output.start
+        with contextlib.suppress(OSError):
+            return digest_tail(os.fsdecode(path), size_bytes) == digest
+        return False
 
     def _holds(self, observation: Observation, run: int) -> bool:
         if any(observation.identity.matches(observe(observation.kind, observation.name, ns)) for ns in (math.inf, 0)):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import os
+import posix
 import stat
 from collections.abc import Iterator
 from typing import BinaryIO, Final
@@ -28,6 +29,12 @@ _MAX_DIGESTED_BYTES: Final = 256_000_000
 
 #: A job, and the number of one of its tasks.
 TaskKey = tuple[str, int]
+#: The own lane has no job. The name that stands for one begins with this.
+OWN_PREFIX: Final = "own:"
+
+
+def is_own_task(task: TaskKey) -> bool:
+    return task[0].startswith(OWN_PREFIX)
 
 
 def get_run(serial: int) -> int:
@@ -90,6 +97,8 @@ class Started(_Record, frozen=True):
     hash_seed: int
     #: The installed versions.
     packages: dict[str, str]
+    #: Its keys are those of calls that start on the own lane. Otherwise, they are those of a job.
+    is_own: bool = False
 
 
 class Defined(_Record, frozen=True):
@@ -134,16 +143,34 @@ class Witnessed(_Record, frozen=True):
     written: dict[bytes, Identity]
     #: The name of a stream and some text, by the index of the call. None if there was too much.
     output: dict[int, list[tuple[str, bytes]]] | None
+    #: Its process had stopped recording, because that took too long. It has no output either.
+    is_abandoned: bool = False
 
 
-Record = Started | Defined | Sent | Delivered | Changed | Opened | Witnessed
+class Returned(_Record, frozen=True):
+    """The pickled list of the values of a task of the own lane. It ends before the first call that has failed."""
+
+    task: TaskKey
+    data: bytes
+
+
+class Discarded(_Record, frozen=True):
+    """A task whose result must not be used."""
+
+    task: TaskKey
+
+
+Record = Started | Defined | Sent | Delivered | Changed | Opened | Witnessed | Returned | Discarded
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 
-def append_record(descriptor: int, record: Record) -> None:
-    """Append a record in one write, because several processes share the file."""
-    data = msgspec.msgpack.encode(record)
-    data = len(data).to_bytes(_LENGTH_BYTES) + data
+def append_record(descriptor: int, *records: Record) -> None:
+    """Append records in one write, because several processes share the file."""
+    pieces: list[bytes] = []
+    for record in records:
+        encoded = msgspec.msgpack.encode(record)
+        pieces += (len(encoded).to_bytes(_LENGTH_BYTES), encoded)
+    data = b"".join(pieces)
     if os.write(descriptor, data) < len(data):
         raise OSError("the disk is full")
 
@@ -163,7 +190,7 @@ def read_records(file: BinaryIO) -> Iterator[Record]:
 def identify(path: bytes, digest_from_ns: float) -> Identity:
     """Return a path's identity. It has a digest if the file has changed since a given time."""
     try:
-        status = os.stat(path)
+        status = posix.stat(path)  # a witness wraps os.stat
     except (OSError, ValueError):
         return ABSENT
     if not stat.S_ISREG(status.st_mode):

@@ -11,14 +11,26 @@ import random
 import sys
 import time
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
 
 from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.local_tasks import LocalTasks
-from swarm.dropin.resuming.records import RUN_SHIFT, Defined, Delivered, Sent, Started, TaskKey
+from swarm.dropin.resuming.records import (
+    OWN_PREFIX,
+    RUN_SHIFT,
+    Defined,
+    Delivered,
+    Discarded,
+    Record,
+    Sent,
+    Started,
+    TaskKey,
+    Witnessed,
+    is_own_task,
+)
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
 __all__: list[str] = []
@@ -46,15 +58,22 @@ class EarlierCall:
 class Runs:
     """The state that all of a program's pools share.
 
+    Args:
+        is_resumed: The run continues an earlier one.
+        is_own: Its calls would start on the own lane.
+        may_be_own: They can.
+
     Attributes:
+        is_own: The calls have the keys of the own lane, and not those of a job. Earlier calls decide that, if possible.
         hash_seed: A resumed run keeps that of the first.
         jobs: Those of the earlier runs.
         delivered: The earlier tasks whose results the program has seen.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
     """
 
-    def __init__(self, *, is_resumed: bool) -> None:
+    def __init__(self, *, is_resumed: bool, is_own: bool, may_be_own: bool) -> None:
         self.is_resumed: Final = is_resumed
+        self.is_own = is_own
         self.journal: Final = Journal(_DIRECTORY, sys.orig_argv[1:], is_resumed=is_resumed)
         self.is_interrupted = False
         self.opened_ns: Final = time.time_ns()
@@ -66,13 +85,19 @@ class Runs:
         self._definitions: Final[dict[str, list[Mapping[str, bytes]]]] = collections.defaultdict(list)
         packages = {name: distribution.version for name, distribution in list_installed().items()}
         self._load(packages)
+        self.is_own = may_be_own and (self.is_own if self.has_calls else is_own)
         run = len(self.changed_packages)
         self.ids: Final = itertools.count(run << RUN_SHIFT)
         self.hash_seed: Final = self._choose_hash_seed()
-        self.journal.add(Started(self.hash_seed, packages))
+        self.journal.add(Started(self.hash_seed, packages, self.is_own))
         self.history: Final = History(self.journal, run, STARTED_NS)
         self.local_tasks: Final = LocalTasks(self.journal.records, min(self.journal.ended_ns, STARTED_NS))
         self.journal.records = []
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether the earlier runs have made any call."""
+        return bool(self._calls)
 
     def take_call(self, key: bytes) -> EarlierCall | None:
         calls = self._calls.get(key)
@@ -88,20 +113,23 @@ class Runs:
 
     def _load(self, packages: Mapping[str, str]) -> None:
         calls: dict[tuple[int, bytes], EarlierCall] = {}
+        discarded = {record.task for record in self.journal.records if isinstance(record, Discarded)}
         for record in self.journal.records:
             if isinstance(record, Started):
+                self.is_own = record.is_own
                 changed = (name for name, version in record.packages.items() if packages.get(name) != version)
                 # An upgrade of this project keeps the tasks' format, and so their results.
                 self.changed_packages.append(min(set(changed) - {OWN_DISTRIBUTION}, default=None))
             elif isinstance(record, Defined):
                 self._definitions[record.function].append(record.dependencies)
-            elif isinstance(record, Delivered):
+            elif _is_delivery(record):
                 self.delivered.add(record.task)
-            elif isinstance(record, Sent):
+            elif isinstance(record, Sent) and record.task not in discarded:
                 self.jobs.add(record.task[0])
                 for place, (key, call, position) in enumerate(record.calls):
                     attempt = Attempt(record.task, place, position, len(self.changed_packages) - 1)
                     calls.setdefault((call, key), EarlierCall(call)).attempts.append(attempt)
+        self.jobs.difference_update([job for job in self.jobs if job.startswith(OWN_PREFIX)])
         for call, key in sorted(calls, reverse=True):
             self._calls.setdefault(key, []).append(calls[call, key])
 
@@ -110,6 +138,11 @@ class Runs:
             return int(given)
         earlier = (record.hash_seed for record in self.journal.records if isinstance(record, Started))
         return next(earlier, random.SystemRandom().randrange(1, 2**32))
+
+
+def _is_delivery(record: Record) -> TypeGuard[Delivered | Witnessed]:
+    """Return whether a record says that a task has had its effects. Those of the own lane have them at once."""
+    return isinstance(record, Delivered) or (isinstance(record, Witnessed) and is_own_task(record.task))
 
 
 def is_script_or_log(path: bytes) -> bool:

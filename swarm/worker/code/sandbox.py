@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 
+from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
@@ -30,7 +31,7 @@ RUNTIME: Final = PurePosixPath("/runtime")
 #: The only writable directories. They are in memory, because that is the one limit that needs no privileges.
 SCRATCH: Final = (PurePosixPath("/tmp"), PurePosixPath("/dev/shm"))  # noqa: S108 -- each sandbox has its own
 #: Below the scratch directory. A child can then tell its temporary files from those that were meant to stay.
-OWN_DIRECTORIES: Final = {"HOME": "swarm-home", "TMPDIR": "swarm-tmp"}
+OWN_DIRECTORIES: Final = {"HOME": "swarm-home", "TMPDIR": TEMPORARY_NAME}
 RESERVED: Final = (FILES, ENVIRONMENT, RUNTIME, *SCRATCH, PurePosixPath("/proc"))
 
 _SYSTEM_PATHS: Final = (

@@ -3,8 +3,9 @@
 import pytest
 
 from swarm.api.results import Result
-from swarm.dropin.lanes.counts import MapCount, Work, count_progress
+from swarm.dropin.lanes.counts import MapCount, Pools, Work, count_progress
 from swarm.dropin.launcher.progress import Progress
+from swarm.dropin.launcher.summary import describe_run
 from swarm.model import Status
 
 
@@ -23,7 +24,7 @@ def test_only_complete_maps_have_a_total(keys, finished, submitted, expected):
     assert count_progress(keys, finished, submitted) == expected
 
 
-def summarize(*demands, call_s=4.0, is_local=False, is_resumed=False):
+def summarize(*demands, call_s=4.0, is_local=False, is_resumed=False, own=None, pools=None):
     """Return the summary of pools that are open together. Each demand has a pool's calls and its processes."""
     progress = Progress()
     progress.is_local = is_local
@@ -31,8 +32,25 @@ def summarize(*demands, call_s=4.0, is_local=False, is_resumed=False):
     for job, (calls, processes) in enumerate(demands):
         progress.note_demand(job, calls, processes)
         progress.add_result(job, Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
-        work[job] = Work(calls, calls * call_s)
-    return progress.describe_run(work, 5.0, is_resumed=is_resumed).splitlines()
+        work[job] = Work(calls, calls * call_s, call_s)
+    return describe_run(
+        own or Work(), work, progress.finish(), pools or Pools(), 5.0, is_resumed=is_resumed
+    ).splitlines()
+
+
+def test_the_summary_counts_the_calls_of_each_lane():
+    assert summarize(own=Work(3, 1.5)) == ["3 calls on this machine took 1.5 s in total; the program took 5.0 s."]
+    assert summarize((8, 8), own=Work(2, 8.0)) == [
+        "2 calls ran here, and 8 on 1 other machine.",
+        "They took 40 s in total; the program took 5.0 s.",
+    ]
+
+
+def test_with_local_is_suggested_only_if_it_would_have_helped():
+    equal_machine = Pools(count=1, own_processes=2, waited_s=4.8)
+    assert summarize((96, 2), call_s=0.1, pools=equal_machine)[1].endswith("this machine could save about 2.4 s.")
+    assert len(summarize((2, 2), call_s=4.7, pools=equal_machine)) == 1  # each call already had a process
+    assert len(summarize((4800, 100), call_s=0.1, pools=equal_machine)) == 1
 
 
 def test_a_program_with_few_long_calls_is_told_to_split_them():
@@ -59,4 +77,4 @@ def test_other_programs_get_no_advice(demands, options):
 def test_the_summary_counts_tasks_if_it_would_miss_some_calls():
     progress = Progress()
     progress.add_result("of a fork", Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
-    assert progress.describe_run({}, 5.0) == "1 task completed on 1 machine."
+    assert describe_run(Work(), {}, progress.finish(), Pools(), 5.0) == "1 task completed on 1 machine."

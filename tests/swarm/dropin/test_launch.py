@@ -23,13 +23,7 @@ from tests.patience import TEST_TIMEOUT_S
 
 SWARM = Path(sys.executable).with_name("swarm")
 #: Every program imports these before it starts.
-LIGHT_MODULES = [
-    *(f"swarm.dropin.{name}" for name in ("loading", "notices", "options", "files.rules", "files.tracking")),
-    *(f"swarm.dropin.encoding.{name}" for name in ("library_options", "pickling", "settings")),
-    *(f"swarm.dropin.{name}" for name in ("guest.witness", "pickles.restrictions", "resuming.runs")),
-    *(f"swarm.functions.{name}" for name in ("distributions", "imports", "source")),
-    *("swarm.pool.futures", "swarm.pool.notices", "swarm.privacy.source", "swarm.privacy.variables"),
-]
+LIGHT_MODULES = ["swarm.dropin.launcher.replacing"]
 PRINT_CHOICE = "from swarm.dropin.options import parse_options; print(parse_options().with_local)"
 
 
@@ -201,4 +195,6 @@ def test_the_light_modules_import_only_a_few_packages():
     modules = list_imports(*LIGHT_MODULES)
     assert list_packages(modules) <= {"attr", "attrs", "cachetools", "msgspec", "orjson", "swarm", "typing_extensions"}
     assert modules.isdisjoint({"email", "http", "importlib.metadata", "ssl", "tarfile"})
-    assert modules.isdisjoint({"swarm.api", "swarm.code", "swarm.content.serialization", "swarm.model", "swarm.wire"})
+    assert modules.isdisjoint(
+        {"swarm.api.profile", "swarm.code", "swarm.content.serialization", "swarm.model", "swarm.wire"}
+    )

@@ -13,6 +13,9 @@ from swarm.dropin.lanes.base import Lane, Outcome
 from swarm.dropin.lanes.calls import Call, Context, FutureReceiver
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.lanes.routes import LocalPickledRoute
+from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.pickles.parts import Part
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.scheduler import Scheduler
 from swarm.functions.definitions import define_plain
 from swarm.model import Reason, Status
@@ -27,10 +30,6 @@ class Route(LocalPickledRoute):
 
     def _unpack(self, packed):
         return packed()
-
-
-class Function:
-    source = b""
 
 
 class Dispatcher:
@@ -57,18 +56,17 @@ def ignore(*_):
 def schedule(count):
     """Submit a group of calls, all of whose tasks are late. Return the scheduler, its tasks and the calls' futures."""
     stragglers = SimpleNamespace(select=lambda _run, tasks, _idle: dict.fromkeys(tasks, ()), record_result=ignore)
-    place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers)
+    place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     dispatcher = Dispatcher()
-    scheduler = Scheduler([JobLane(place, dispatcher, recorder, {})])
+    scheduler = Scheduler(FakeLane("own"), JobLane(place, dispatcher, recorder))
     return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
 
 
-def submit(scheduler, count, name="module.function", *, is_fixed=False):
-    context = Context(
+def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1):
+    shipment = Shipment(
         definition=define_plain(ignore),
         route=Route(name=name, is_task=False),
-        function=Function(),
         state=0,
         layers=(),
         updates=(),
@@ -78,15 +76,21 @@ def submit(scheduler, count, name="module.function", *, is_fixed=False):
         fingerprint=b"",
         witness=None,
     )
+    context = Context(name, Part(b"", b"", 0), None, b"", shipment)
     receivers = [FutureReceiver(ignore) for _ in range(count)]
     data = pickle.dumps(((), {}))
-    fields = {"index": 0, "chunk": 0, "is_fixed": is_fixed, "is_alone": False, "size_bytes": 0, "map_key": None}
-    scheduler.add([Call(context, (), data, None, receiver, **fields) for receiver in receivers])
+    fields = {"index": 0, "is_fixed": is_fixed, "is_alone": False, "size_bytes": 0, "map_key": None}
+    calls = [
+        Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, **fields)
+        for index, receiver in enumerate(receivers)
+    ]
+    scheduler.reserve(calls)
+    scheduler.add(calls)
     return [receiver.future for receiver in receivers]
 
 
 def complete(task, *entries):
-    manifest = SimpleNamespace(outcomes=[SimpleNamespace(took_s=1.0)])
+    manifest = SimpleNamespace(outcomes=[SimpleNamespace(took_s=1.0, environment=None)])
     meta = {"entries": list(entries)}
     succeed(task.future, Result(task=task.task_id, urls=(), status=Status.COMPLETED, manifest=manifest, meta=meta))
 
@@ -131,14 +135,23 @@ class FakeLane(Lane):
 
     size = 2
 
-    def __init__(self, name, refused=()):
+    def __init__(self, name, refused=(), *, call_s=0.001):
         self.name = name
         self.refused = refused
+        self.call_s = call_s
         self.running = {}
         self.is_closed = False
+        self.is_connecting = False
+        self.is_isolated = True
 
     def accepts(self, call):
-        return call.context.route.name not in self.refused
+        return super().accepts(call) and call.context.name not in self.refused
+
+    def connect(self):
+        self.is_connecting = True
+
+    def take_back(self, group):
+        return self.is_isolated and bool(self.running.pop(group))
 
     def run(self, group, finish):
         self.running[group] = finish
@@ -157,7 +170,9 @@ class FakeLane(Lane):
         """Finish the first calls of the oldest group."""
         group = next(iter(self.running))
         finished = dict.fromkeys(range(len(group.calls))[:count], functools.partial(tuple, (True, self.name)))
-        self.running.pop(group)(Outcome(finished=finished, count=len(finished), took_s=len(finished) / 1000, **fields))
+        self.running.pop(group)(
+            Outcome(finished=finished, count=len(finished), took_s=len(finished) * self.call_s, **fields)
+        )
 
 
 def drain(*lanes):
@@ -167,41 +182,96 @@ def drain(*lanes):
                 lane.finish_first()
 
 
-def test_calls_go_to_every_lane_with_room():
-    lanes = FakeLane("first"), FakeLane("second")
-    futures = submit(Scheduler(lanes), 100)
-    assert [len(lane.running) for lane in lanes] == [4, 4]
-    drain(*lanes)
-    assert {future.result(0) for future in futures} == {"first", "second"}
+def share(count, *, call_s):
+    """Return an own lane that has timed its first call, its workers, the scheduler, and the calls' futures."""
+    own, workers = FakeLane("own", call_s=call_s), FakeLane("workers", call_s=call_s)
+    scheduler = Scheduler(own, workers, is_sharing=True)
+    futures = submit(scheduler, count)
+    assert (len(own.running), len(workers.running)) == (2, 0)
+    own.finish_first()
+    return own, workers, scheduler, futures
 
 
-def test_calls_that_a_lane_returns_and_then_refuses_go_to_another():
-    first, second = FakeLane("first"), FakeLane("second", refused={"module.other"})
-    scheduler = Scheduler([first, second])
-    futures = submit(scheduler, 3)
-    first.refused = {"module.function"}
-    for _ in futures:
-        first.finish_first(0)
-    futures += submit(scheduler, 1, "module.other")
-    drain(first, second)
-    assert [future.result(0) for future in futures] == ["second", "second", "second", "first"]
+def list_results(futures):
+    return [future.result(0) for future in futures]
+
+
+def test_workers_begin_with_the_last_calls_and_then_share_the_first():
+    own, workers, _, futures = share(100, call_s=1.0)
+    workers.finish_first()
+    assert futures[-1].result(0) == "workers"
+    drain(own, workers)
+    assert set(list_results(futures[:10])) == {"own", "workers"}
+
+
+@pytest.mark.parametrize(("count", "is_connecting"), [(10, False), (1000, True)])
+def test_a_job_is_opened_only_for_enough_work(count, is_connecting):
+    own, workers = FakeLane("own", call_s=0.01), FakeLane("workers")
+    workers.size = 0
+    futures = submit(Scheduler(own, workers, is_sharing=True), count)
+    drain(own)
+    assert (workers.is_connecting, set(list_results(futures))) == (is_connecting, {"own"})
+
+
+@pytest.mark.parametrize("is_isolated", [True, False])
+def test_an_idle_process_takes_back_only_what_can_have_no_effect(is_isolated):
+    own, workers, _, futures = share(20, call_s=1.0)
+    workers.is_isolated = is_isolated
+    for group in workers.running:
+        group.sent_at -= 3600
+    while own.running:
+        own.finish_first()
+        for group in workers.running:
+            group.sent_at -= 3600
+    assert all(future.done() for future in futures) == is_isolated
+    drain(own, workers)
+    assert ("workers" in list_results(futures)) != is_isolated
+
+
+def test_an_idle_process_waits_for_a_long_call_that_is_due():
+    own, workers, _, futures = share(5, call_s=60.0)
+    for group in workers.running:
+        group.sent_at -= 59
+    drain(own)
+    drain(workers)
+    assert list_results(futures) == ["own", "own", "own", "workers", "workers"]
+
+
+def test_an_own_group_never_has_calls_of_two_chunks():
+    own = FakeLane("own")
+    submit(Scheduler(own), 12, chunksize=4)
+    assert [len(group.calls) for group in own.running] == [4, 4, 4]
+
+
+def test_without_sharing_only_what_workers_refuse_or_discard_runs_here():
+    def discard():
+        raise NeedsThisMachine
+
+    own, workers = FakeLane("own"), FakeLane("workers", refused={"module.refused"})
+    scheduler = Scheduler(own, workers)
+    futures = submit(scheduler, 3) + submit(scheduler, 1, "module.refused")
+    scheduler.close()
+    workers.finish_first(0, staying=[0])
+    workers.running.pop(next(iter(workers.running)))(Outcome(finished={0: discard}, count=1))
+    drain(own, workers)
+    assert list_results(futures) == ["own", "own", "workers", "own"]
 
 
 def test_groups_grow_and_a_suspect_runs_alone():
-    lane = FakeLane("only")
-    futures = submit(Scheduler([lane]), 1000)
+    lane = FakeLane("workers")
+    futures = submit(Scheduler(FakeLane("own"), lane), 1000)
     while len(next(iter(lane.running)).calls) < 3:
         lane.finish_first()
     suspect = next(iter(lane.running)).calls[1]
     lane.finish_first(1, suspects=[1])
     assert [suspect] in [group.calls for group in lane.running]
     drain(lane)
-    assert [future.result(0) for future in futures] == ["only"] * 1000
+    assert list_results(futures) == ["workers"] * 1000
 
 
 def test_the_lanes_close_after_the_last_call():
-    lanes = FakeLane("first", refused={"module.function"}), FakeLane("second")
-    scheduler = Scheduler(lanes)
+    lanes = FakeLane("own"), FakeLane("workers", refused={"module.function"})
+    scheduler = Scheduler(*lanes)
     submit(scheduler, 2)
     scheduler.close()
     assert not any(lane.is_closed for lane in lanes)
@@ -210,9 +280,8 @@ def test_the_lanes_close_after_the_last_call():
 
 
 def test_terminating_ends_the_running_and_the_waiting_calls():
-    lanes = FakeLane("first"), FakeLane("second")
-    scheduler = Scheduler(lanes)
-    futures = submit(scheduler, 20)
+    own, workers, scheduler, futures = share(20, call_s=1.0)
     scheduler.terminate()
-    assert all(future.cancelled() for future in futures)
-    assert all(lane.is_closed for lane in lanes)
+    assert all(future.done() for future in futures)
+    assert [future.cancelled() for future in futures[5:]] == [True] * 15
+    assert (own.is_closed, workers.is_closed) == (True, True)

@@ -7,11 +7,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarm.dropin.files.rules import build_layout
 from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.launcher.budget import Budget
 from swarm.dropin.options import parse_options
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.placement import Placement
 from swarm.errors import ApiError, ConfigurationError
-from swarm.pool.swarms import Processes
+from swarm.pool.processes import Processes
 from swarm.privacy.variables import list_variables
 from swarm.wire.workers import KindSupport
 from tests.package_index import write_files
@@ -189,16 +193,19 @@ def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named():
     assert "PAGER" in list_variables(["PAGER"], {"PAGER": "another"})
 
 
+def create_place(count):
+    processes = Processes(max_workers=count, context=None, initializer=None, initargs=())
+    recorder = SimpleNamespace(runs=SimpleNamespace(hash_seed=1))
+    pool = PoolSettings(processes, parse_options(), Placement.WORKERS, build_layout((), ()), recorder)
+    return OtherMachines(pool, {})
+
+
 def test_secret_variables_are_recognized_by_their_names_and_within_others(monkeypatch):
     secrets = {"API_KEY_2": "a1b2c3d4e5", "GH_PAT": "f6a7b8c9d0", "LAB_URL": "https://lab.example/a1b2c3d4e5/"}
     for name, value in (secrets | {"SORT_KEY": "timestamp", "LAB_MODE": "fast"}).items():
         monkeypatch.setenv(name, value)
-    place = OtherMachines(
-        Processes(max_workers=None, context=None, initializer=None, initargs=()),
-        parse_options(),
-        SimpleNamespace(hash_seed=1),
-    )
-    sent = place.read_settings()["variables"]
+    place = create_place(None)
+    sent = place.read_settings(Globals(has_options=False))["variables"]
     assert sent["LAB_MODE"] == "fast"
     assert sent.keys().isdisjoint(secrets)
     place.check(pickle.dumps("fromtimestamp"), "a call")
@@ -211,11 +218,7 @@ def test_secret_variables_are_recognized_by_their_names_and_within_others(monkey
 def test_a_count_of_workers_describes_one_machine(count, expected):
     support = KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 16))
     run = SimpleNamespace(client=SimpleNamespace(kind_support=lambda *_, **__: support))
-    place = OtherMachines(
-        Processes(max_workers=count, context=None, initializer=None, initargs=()),
-        parse_options(),
-        SimpleNamespace(hash_seed=1),
-    )
+    place = create_place(count)
     assert place.wait_for_processes(run) == expected
 
 

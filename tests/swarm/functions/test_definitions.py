@@ -6,8 +6,9 @@ import types
 import pytest
 
 import swarm
+from swarm.content.locations import name_module
 from swarm.errors import ConfigurationError
-from swarm.functions.definitions import get_definition, name_module
+from swarm.functions.definitions import get_definition
 from swarm.functions.source import list_guarded_globals
 
 SOURCE = "import swarm\nRATE = 2\n\n@swarm.task\ndef double(x):\n    return RATE * x\n"

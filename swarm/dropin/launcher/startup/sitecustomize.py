@@ -37,6 +37,7 @@ def _load_drop_ins(imports: ModuleType, runtime: str) -> ModuleType:
     gc.disable()  # imports leave almost none
     imports.install(runtime, directory)
     module = importlib.import_module("swarm.dropin.launcher.replacing")
+    gc.freeze()  # later collections, and the one at exit, then skip our modules
     if collects_garbage:
         gc.enable()
     return module

@@ -17,11 +17,13 @@ __all__: list[str] = []
 
 #: The modules that the drop-ins may import while the program runs, directly or through ``loading.load``.
 LATE_MODULES = (
-    "swarm.code.packing",
-    "swarm.dropin.launcher.errors",
+    "swarm.dropin.guest.runner",
+    "swarm.dropin.lanes.sending",
+    "swarm.dropin.launcher.dry_run",
     "swarm.dropin.launcher.proxy",
     "swarm.dropin.launcher.replacing",
-    "swarm.pool.bundles",
+    "swarm.model",
+    "swarm.pool.swarms",
 )
 _PRIVATE = "swarm._private"
 _packages: set[str] = set()

@@ -1,0 +1,354 @@
+"""The code that runs in the processes of the own lane."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import functools
+import io
+import logging
+import multiprocessing
+import multiprocessing.pool
+import os
+import pickle
+import pkgutil
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures.process import _ExceptionWithTraceback
+from multiprocessing.connection import Connection
+from multiprocessing.reduction import ForkingPickler
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
+from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
+from swarm.dropin.guest.witness import UNRECORDED, Witness, get_witness
+from swarm.dropin.resuming.records import TaskKey
+
+__all__: list[str] = []
+
+#: A function, its arguments and its keyword arguments.
+Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
+#: The arguments of ``get_witness``, or None if there is no journal.
+WitnessArguments = tuple[bytes, int, bool] | None
+#: Each message to or from the shared queue begins with the number of its task.
+NUMBER_BYTES: Final = 8
+#: With this number, a process asks for the layers that it lacks. Their first index follows.
+LAYERS_REQUEST: Final = 0
+#: The attribute that marks a ``PicklingError`` as a call's own. It may come from a nested ``Parallel``.
+FROM_CALL: Final = "_swarm_from_call"
+#: Writing values that are larger than this for each second of their calls would slow the program down.
+_MAX_SAVED_BYTES_PER_S: Final = 200_000_000
+_MIN_SAVED_BYTES: Final = 1_000_000
+#: Values of these types need no special pickler.
+_PLAIN: Final = frozenset({bool, bytes, float, int, str, type(None)})
+
+_NO_SCOPE: Final = contextlib.nullcontext()
+_process: Final = SimpleNamespace(layers=LayerReader(-1), link=None, parent=os.getppid())
+
+
+class Activity(enum.IntEnum):
+    """What a process does when it has no task. It shares this, or its task's number, in case it dies."""
+
+    STARTING = 0
+    IDLE = -1
+    #: It holds the lock of the queue.
+    READING = -2
+
+
+class Chunk(NamedTuple):
+    """The calls that a standard pool would send together.
+
+    Attributes:
+        items: The argument of each call, or its arguments if ``is_starred``. Without a function, its ``Invocation``.
+        scope: Returns the context manager within which each call runs.
+    """
+
+    items: Sequence[Any]
+    function: Callable[..., Any] | None = None
+    is_starred: bool = False
+    scope: Any = None
+
+    def get_function(self) -> Any:
+        return self.items[0][0] if self.function is None else self.function
+
+    def cut(self, start: int, end: int) -> Chunk:
+        return Chunk(self.items[start:end], self.function, self.is_starred, self.scope)
+
+    def get_invocation(self, index: int) -> Invocation:
+        item = self.items[index]
+        if self.function is None:
+            return item[0], tuple(item[1]), {**item[2]}
+        return self.function, tuple(item) if self.is_starred else (item,), {}
+
+    def run(self) -> list[Any]:
+        function = self.function
+        with _NO_SCOPE if self.scope is None else self.scope():
+            if function is None:
+                return [own(*args, **kwargs) for own, args, kwargs in self.items]
+            if self.is_starred:
+                return [function(*args) for args in self.items]
+            return [function(item) for item in self.items]
+
+
+class Task(NamedTuple):
+    """A group of calls.
+
+    Attributes:
+        calls: A chunk, its pickle, or the arguments of ``CallReader`` and those of its ``load`` for each call.
+        key: Its name in the journal, or None if it is not recorded.
+        limit_s: The time after which no further call starts.
+        state: The number of the ``State`` to which its layers belong.
+        layers: The number of those that it needs.
+    """
+
+    calls: Chunk | bytes | tuple[Sequence[bytes], Sequence[tuple[int, Sequence[int], bytes]]]
+    witness: WitnessArguments
+    key: TaskKey | None = None
+    limit_s: float | None = None
+    state: int = 0
+    layers: int = 0
+
+
+#: The values of the calls that ran, their time, and whether this process has appended to a file.
+Reply = tuple[list[Any], float, bool]
+
+
+class Setup(NamedTuple):
+    """What the processes of a pool have in common. ``is_pool`` says that it replaces ``multiprocessing.Pool``."""
+
+    initializer: Callable[..., object] | None
+    initargs: Sequence[Any]
+    max_tasks: int | None
+    witness: WitnessArguments
+    is_pool: bool
+
+
+class _Values:
+    """Values that have been pickled already. They arrive as a list."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data: Final = data
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return pickle.loads, (self.data,)
+
+
+class _NamingPickler(pickle.Pickler):
+    """A pickler for loky's processes, which have only copies of the main module's classes and functions."""
+
+    def reducer_override(self, value: Any) -> Any:
+        if is_definition(value) and value.__module__ == MAIN and "<" not in value.__qualname__:
+            return pkgutil.resolve_name, (f"{MAIN}:{value.__qualname__}",)
+        return NotImplemented
+
+
+def serve(  # noqa: PLR0917 -- a process passes only positional arguments
+    queue: Connection, lock: Any, link: Connection, cell: Any, setup: Setup, unused: Iterable[Connection]
+) -> None:
+    """Run tasks until the queue has an empty message, or the program has ended.
+
+    Args:
+        queue: The tasks of all processes.
+        lock: Guards it.
+        link: This process's connection to the program. It first says whether the process is needed.
+        cell: The shared memory for this process's ``Activity``.
+        setup: See ``Setup``.
+        unused: The program's ends of the connections, which a fork has inherited.
+    """
+    for connection in unused:
+        connection.close()
+    multiprocessing.current_process()._config["daemon"] = False  # type: ignore[attr-defined]  # calls may have pools
+    _process.link = link
+    _process.parent = os.getppid()
+    activity = cell.create_memoryview().cast("q")
+    pickle_values = functools.partial(_pickle_values, is_pool=setup.is_pool)
+    count = 0
+    with contextlib.suppress(EOFError, ConnectionError, KeyboardInterrupt):
+        if not link.recv_bytes():
+            return
+        _initialize(setup)
+        while count != setup.max_tasks and not _is_orphan():
+            activity[0] = Activity.IDLE
+            with lock:
+                activity[0] = Activity.READING
+                message = queue.recv_bytes()
+                activity[0] = int.from_bytes(message[:NUMBER_BYTES]) or Activity.IDLE
+            if not message:
+                return
+            link.send_bytes(_answer(message, pickle_values))
+            del message  # it may be large
+            count += 1
+        activity[0] = Activity.IDLE
+
+
+def run(task: Task) -> Reply:
+    """Run a task in one of loky's processes, which pickles the reply itself."""
+    try:
+        return _run(task, _pickle_by_name)[0]
+    except pickle.PicklingError as exc:
+        vars(exc)[FROM_CALL] = True
+        raise
+
+
+def _initialize(setup: Setup) -> None:
+    if setup.initializer is None:
+        return
+    try:
+        _call(_open_witness(setup.witness), 0, functools.partial(setup.initializer, *setup.initargs), setup.initargs)
+    except KeyboardInterrupt:
+        raise
+    except BaseException:
+        logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=True)
+        raise SystemExit(1) from None
+    finally:
+        _flush()
+    main, *others = list_main_namespaces()
+    for namespace in others:  # a lambda must see what the initializer has stored
+        main.update(namespace)
+
+
+def _answer(message: bytes, pickle_values: Callable[[Any], bytes]) -> bytes:
+    """Return a task's number, followed by the pickle of its reply or of its exception."""
+    try:
+        task = Task(*pickle.loads(memoryview(message)[NUMBER_BYTES:]))  # noqa: S301 -- the program has sent it
+        (values, took_s, has_appended), data = _run(task, pickle_values)
+        if data is None and _PLAIN.issuperset(map(type, values)):
+            answer = pickle.dumps((values, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
+        else:
+            pickled = _Values(data or pickle_values(values))
+            answer = pickle.dumps((pickled, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
+    except BaseException as exc:  # noqa: BLE001 -- as in ProcessPoolExecutor
+        try:
+            answer = pickle_values(_add_traceback(exc))
+        except BaseException as other:  # noqa: BLE001 -- a __reduce__ method may raise anything
+            answer = pickle.dumps(_add_traceback(other))
+    _flush()
+    return message[:NUMBER_BYTES] + answer
+
+
+def _add_traceback(error: BaseException) -> object:
+    """Return an object that arrives as an exception, whose cause has the text of its traceback."""
+    trace: Any = error.__traceback__
+    return _ExceptionWithTraceback(error, trace)
+
+
+def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply, bytes | None]:
+    """Return a task's reply, and the pickle of its values if the journal needed that. An exception ends its chunk."""
+    witness = _open_witness(task.witness)
+    if task.layers:
+        _call(witness, UNRECORDED, functools.partial(_load_layers, task))  # a layer may run the initializer
+    calls = pickle.loads(task.calls) if isinstance(task.calls, bytes) else task.calls  # noqa: S301 -- as above
+    started_at = time.monotonic()
+    data = None
+    if task.key is None and isinstance(calls, Chunk):
+        values = _call(witness, UNRECORDED, calls.run)
+        took_s = time.monotonic() - started_at
+    else:
+        values = []
+        if witness is not None and task.key is not None:
+            witness.start_task(task.key)
+        try:
+            _run_each(_iter_calls(calls), values, witness, task.limit_s)
+        finally:
+            took_s = time.monotonic() - started_at
+            if witness is not None and task.key is not None:
+                data = _end_task(witness, values, took_s, pickle_values)
+    return (values, took_s, witness is not None and witness.has_appended), data
+
+
+def _call(witness: Witness | None, index: int, function: Callable[[], Any], arguments: object = ()) -> Any:
+    if witness is None:
+        return function()
+    witness.start_call(index)
+    try:
+        return function()
+    finally:
+        witness.end_call(arguments)
+
+
+def _run_each(calls: Iterator[Any], values: list[Any], witness: Witness | None, limit_s: float | None) -> None:
+    deadline = None if limit_s is None else time.monotonic() + limit_s
+    for index, (function, scope, args, kwargs) in enumerate(calls):
+        if witness is not None:
+            witness.start_call(index)
+        try:
+            with _NO_SCOPE if scope is None else scope():
+                values.append(function(*args, **kwargs))
+        finally:
+            if witness is not None:
+                witness.end_call((function, *args, *kwargs.values()))
+        if (deadline is not None and time.monotonic() > deadline) or _is_orphan():
+            return
+
+
+def _iter_calls(calls: Any) -> Iterator[tuple[Any, ...]]:
+    if isinstance(calls, Chunk):
+        return ((function, None, args, kwargs) for function, args, kwargs in calls.items)
+    parts, rows = calls
+    reader = CallReader(parts)
+    return (reader.load(*row) for row in rows)
+
+
+def _end_task(
+    witness: Witness, values: list[Any], took_s: float, pickle_values: Callable[[list[Any]], bytes]
+) -> bytes | None:
+    """Record a task, and return the pickle of its values if that was needed."""
+    data = None
+    if values and witness.is_recording:
+        try:  # noqa: SIM105 -- a context manager costs more than a small pickle
+            data = pickle_values(values)
+        except Exception:  # noqa: BLE001, S110 -- sending the values reports it
+            pass
+    is_kept = data is not None and len(data) < _MIN_SAVED_BYTES + took_s * _MAX_SAVED_BYTES_PER_S
+    witness.end_task(data if is_kept else None)
+    return data
+
+
+def _load_layers(task: Task) -> None:
+    if _process.layers.number != task.state:
+        _process.layers = LayerReader(task.state)
+    reader = _process.layers
+    if reader.count < task.layers:
+        _process.link.send_bytes(LAYERS_REQUEST.to_bytes(NUMBER_BYTES) + reader.count.to_bytes(NUMBER_BYTES))
+        for layer in _process.link.recv():
+            reader.load_layer(layer)
+
+
+def _pickle_values(values: object, *, is_pool: bool) -> bytes:
+    """Pickle values as the standard pools do, or else as a worker would, which also accepts lambdas."""
+    if type(values) is list and _PLAIN.issuperset(map(type, values)):
+        return pickle.dumps(values, pickle.HIGHEST_PROTOCOL)
+    try:
+        return bytes(ForkingPickler.dumps(values, pickle.HIGHEST_PROTOCOL))
+    except Exception as exc:
+        with contextlib.suppress(Exception):
+            return dumps(values)
+        if is_pool:
+            raise multiprocessing.pool.MaybeEncodingError(exc, values) from None  # type: ignore[attr-defined]
+        raise
+
+
+def _pickle_by_name(values: list[Any]) -> bytes:
+    buffer = io.BytesIO()
+    _NamingPickler(buffer, pickle.HIGHEST_PROTOCOL).dump(values)
+    return buffer.getvalue()
+
+
+def _open_witness(arguments: WitnessArguments) -> Witness | None:
+    return None if arguments is None else get_witness(*arguments)
+
+
+def _is_orphan() -> bool:
+    """Return whether the program has been killed. A resumed run would repeat any call that started now."""
+    return bool(os.getppid() != _process.parent)
+
+
+def _flush() -> None:
+    """Write what a call has printed. ``terminate`` would lose it."""
+    for stream in (sys.stdout, sys.stderr):
+        try:  # noqa: SIM105 -- a context manager costs more than an empty flush
+            stream.flush()
+        except (OSError, ValueError, AttributeError):  # a call may close or replace the streams
+            pass

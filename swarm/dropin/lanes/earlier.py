@@ -1,0 +1,175 @@
+"""The results that the jobs of earlier runs have left on the root."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final
+
+from cachetools import LRUCache, TTLCache
+
+from swarm.api.results import Result
+from swarm.content.calls import CODE_KIND, NUMBER_KEY
+from swarm.dropin.lanes.base import Reader
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.job import JobLane
+from swarm.dropin.lanes.places import OtherMachines, ThisMachine
+from swarm.dropin.lanes.recorder import Recorder
+from swarm.dropin.lanes.routes import Outcomes, PickledRoute
+from swarm.dropin.resuming.records import TaskKey
+from swarm.dropin.resuming.runs import Attempt
+from swarm.errors import ApiError
+from swarm.formatting.ids import shorten_address
+from swarm.model import TERMINAL, JobId, Status, TaskId
+from swarm.wire.workers import KindSupport
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+_TRUSTED_S: Final = 0.5
+_CACHED_RESULTS: Final = 16
+
+
+class _EarlierJobs:
+    """The tasks of the earlier runs, for all of the program's pools."""
+
+    def __init__(self) -> None:
+        self.tasks: Final[dict[TaskKey, TaskId]] = {}
+        self.running: Final[set[TaskKey]] = set()
+        self.claimed: Final[set[TaskKey]] = set()
+        self._jobs: Final[set[JobId]] = set()
+        self._lock: Final = threading.RLock()
+
+    def load(self, client: Client, jobs: set[JobId], *, can_adopt: bool) -> None:
+        """List the tasks, close the jobs, and cancel what has not started."""
+        with self._lock:
+            for job in jobs - self._jobs:
+                with contextlib.suppress(ApiError):  # it has been deleted, or belongs to another root
+                    self._add(client, job, can_adopt=can_adopt)
+                self._jobs.add(job)
+
+    def refresh(self, client: Client) -> None:
+        """Find the tasks that no longer run. Any that waits for another attempt is cancelled."""
+        with self._lock:
+            jobs = {job for job, _ in self.running}
+            active = {view.id for job in jobs for view in client.tasks(job=job, status=Status.ACTIVE)}
+            self._cancel(client, {task for task in self.running if self.tasks[task] not in active})
+
+    def cancel_unclaimed(self, client: Client) -> None:
+        with self._lock:
+            self._cancel(client, self.running - self.claimed)
+
+    def _cancel(self, client: Client, tasks: set[TaskKey]) -> None:
+        if tasks:
+            client.cancel_tasks([self.tasks[task] for task in tasks])
+            self.running.difference_update(tasks)
+
+    def _add(self, client: Client, job: JobId, *, can_adopt: bool) -> None:
+        unfinished = set()
+        for view in client.tasks(job=job):
+            task = (job, view.meta.get(NUMBER_KEY, -1))
+            self.tasks[task] = max(view.id, self.tasks.get(task, ""))  # it may have been repeated with more packages
+            if can_adopt and view.status == Status.ACTIVE:
+                self.running.add(task)
+            elif view.status not in TERMINAL:
+                unfinished.add(task)
+        self._cancel(client, unfinished)
+        client.close_job(job)
+
+
+_earlier: Final = _EarlierJobs()
+
+
+class _TrustCheck:
+    """The check that a result's worker is still trusted. The root checks that only when it grants a task."""
+
+    def __init__(self, client: Client) -> None:
+        self._client: Final = client
+        self._cache: Final[TTLCache[None, KindSupport]] = TTLCache(1, _TRUSTED_S)
+
+    def find_objection(self, result: Result) -> str | None:
+        """Return the reason why a result must not be read, if there is one."""
+        if result.manifest is None:  # it has no value
+            return None
+        support = self._cache.get(None)
+        if support is None:
+            support = self._client.kind_support(CODE_KIND, trusted=True) or KindSupport(workers=0, outdated=0)
+            self._cache[None] = support
+        worker = result.manifest.worker  # the root has verified this
+        if support.trusted_addresses is not None:
+            if worker in support.trusted_addresses:
+                return None
+            return f"their worker {shorten_address(worker)} is no longer trusted"
+        if any(instance.partition("/")[0] == worker for instance in support.instances):  # 0.4.0 lists only these
+            return None
+        return f"their worker {shorten_address(worker)} is offline or no longer trusted"
+
+
+class EarlierResults:
+    """One pool's reader of those results."""
+
+    def __init__(self, place: OtherMachines | ThisMachine, lane: JobLane, recorder: Recorder) -> None:
+        self._place: Final = place
+        self._lane: Final = lane
+        self._recorder: Final = recorder
+        self._client: Final = lane.get_run().client
+        self._is_local: Final = isinstance(place, ThisMachine)
+        self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
+        self._trust: Final = _TrustCheck(self._client) if place.job_options.trusted_only else None
+        self._objections: Final[dict[TaskKey, str]] = {}
+        _earlier.load(self._client, recorder.runs.jobs, can_adopt=not (self._is_local or place.is_sharing))
+
+    def claim(self, calls: Iterable[Call]) -> None:
+        """Keep the running tasks of some calls from being cancelled."""
+        _earlier.claimed.update(attempt.task for call in calls for attempt in call.attempts)
+
+    def list_running(self) -> set[TaskKey]:
+        _earlier.refresh(self._client)
+        return set(_earlier.running)
+
+    def cancel_unclaimed(self) -> None:
+        _earlier.cancel_unclaimed(self._client)
+
+    def find(self, call: Call, attempt: Attempt) -> Reader | str | None:
+        """Return the reader of a call's earlier result, or else the reason why there is none, if it had finished."""
+        runs = self._recorder.runs
+        shipment = call.context.shipment
+        route = self._place.build_reading_route(call.context) if shipment is None else shipment.route
+        outcomes = self._fetch(route, attempt.task)
+        if outcomes is None or not outcomes.has_value(attempt.place):
+            if attempt.task in self._objections:
+                return self._objections[attempt.task]
+            if attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
+                return "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
+            return None
+        if name := self._recorder.find_replaced_input(attempt, outcomes.list_reads()):
+            return f"{name} has changed"
+        if self._is_local and not runs.local_tasks.is_complete(attempt.task):
+            return runs.local_tasks.explain_gap(attempt.task)
+        if attempt.task not in runs.delivered:
+            runs.delivered.add(attempt.task)
+            self._recorder.record_delivered(attempt.task, attempt.position, outcomes.list_reads())
+        return self._lane.build_reader(call, outcomes, attempt.place, is_reused=True)
+
+    def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:
+        if task in _earlier.running:
+            return None
+        if task not in self._outcomes:
+            self._outcomes[task] = None
+            result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None
+            if result is None or result.status is not Status.COMPLETED:
+                return None
+            is_new = task not in self._recorder.runs.delivered
+            if self._trust is not None and (objection := self._trust.find_objection(result)):
+                self._objections[task] = objection
+            elif variable := route.find_missed_variable(result):
+                self._objections[task] = f"they need the variable {variable}"
+            elif is_new and route.find_gap(result) is not None:
+                self._objections[task] = "their worker lacked something"
+            else:
+                route.repeat_warnings(result)
+                self._outcomes[task] = Outcomes(route, result, self._place.stream)
+        return self._outcomes[task]

@@ -1,0 +1,220 @@
+"""The search for what a worker's attempt has lacked. Such an attempt is discarded, and its calls run on the own lane.
+
+A worker's reports are untrusted. At most, a false one makes a call run on this machine.
+"""
+
+from __future__ import annotations
+
+import collections
+import os
+import re
+import shutil
+import threading
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cachetools import TTLCache
+
+from swarm.api.results import Result
+from swarm.code.differences import Difference, find_differences, find_packages
+from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
+from swarm.content.manifest import ContentRef
+from swarm.dropin.lanes.returned_files import Obstacle
+from swarm.dropin.notices import NOTICES, VARIABLE_HINT, explain_stay, wrap_notice
+from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
+from swarm.formatting.counts import list_names
+from swarm.formatting.terminal import escape_line
+from swarm.functions.distributions import Distribution
+from swarm.functions.guest import NETWORK_REMEDY
+from swarm.functions.imports import find_spec
+from swarm.model import Reason
+from swarm.pool.bundles import Bundle, read_environment
+from swarm.pool.routes import UNREADABLE
+from swarm.privacy.known import is_dotenv
+
+__all__: list[str] = []
+
+#: Workers stop getting a function once they have failed it in the same way this often.
+MAX_STRIKES: Final = 3
+#: The program may create a file later, so what an observation means is remembered only for this long.
+_REMEMBERED_S: Final = 5.0
+_MAX_REMEMBERED: Final = 10_000
+_MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
+_TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
+_TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a shared directory, and add --env TMPDIR."
+_NETWORK_HINT: Final = "To let workers help, their owners can start them with --grant network."
+
+
+class Gap(NamedTuple):
+    """A reason why a worker's attempt does not count.
+
+    Attributes:
+        kind: Gaps of one kind count as the same failure. Without one, nothing is reported.
+        reason: Completes "runs on this machine, because".
+        remedy: What would let workers help.
+        is_final: No worker will ever serve the function.
+        is_repaired: Workers may try again at once.
+    """
+
+    kind: str | None
+    reason: str = ""
+    remedy: str = ""
+    is_final: bool = False
+    is_repaired: bool = False
+
+
+#: The attempt's process may have cached what an earlier call has missed, and a worker of 0.4.0 would not say so again.
+_TAINTED: Final = Gap(None, is_repaired=True)
+
+
+class Gaps:
+    """The judge of one pool's results.
+
+    Args:
+        is_isolated: Returns whether a result's attempt can have had no effect outside its sandbox.
+        is_sharing: The own lane runs calls anyway, so it also confirms every exception.
+        max_strikes: See ``MAX_STRIKES``.
+
+    Attributes:
+        stopped: The functions that workers no longer get.
+    """
+
+    def __init__(self, is_isolated: Callable[[Result], bool], *, is_sharing: bool, max_strikes: int) -> None:
+        self.stopped: Final[set[str]] = set()
+        self.is_isolated: Final = is_isolated
+        self._is_sharing: Final = is_sharing
+        self._max_strikes: Final = max_strikes
+        self._lock: Final = threading.RLock()
+        self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
+        #: The versions of the bundles whose processes have missed something.
+        self._tainted: Final[set[ContentRef]] = set()
+        self._compared: Final[TTLCache[Observation, tuple[list[Distribution], list[Difference]]]] = TTLCache(
+            _MAX_REMEMBERED, _REMEMBERED_S
+        )
+
+    def judge_task(self, function: str, result: Result, bundle: Bundle, used: ContentRef) -> Gap | None:
+        """Return the gap that a task's observations show, if its attempt may be discarded."""
+        report = read_environment(result)
+        with self._lock:
+            gap = None if report is None else self._compare(function, report, bundle, used)
+            if gap is None and used not in self._tainted:
+                return None
+            if not self.is_isolated(result):
+                if gap is not None and self._is_sharing and not gap.is_repaired:
+                    self.report(function, gap._replace(is_final=True))
+                return None
+            if used not in self._tainted:
+                self._tainted.add(used)
+                if bundle.ref == used:
+                    bundle.renew()
+        return gap or _TAINTED
+
+    def judge_error(self, result: Result, error: BaseException) -> Gap | None:
+        """Return the gap that a call's failure shows, if its attempt may be discarded."""
+        if result.reason == Reason.SETUP_FAILED:  # the call has not started
+            return Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
+        gap = _find_in_error(error)
+        if gap is None and self._is_sharing:  # a C library may have lacked something
+            gap = Gap("error", f"it failed on a worker:\n{_describe(error)}") if _is_foreign(error) else Gap(None)
+        return gap if gap is not None and self.is_isolated(result) else None
+
+    def judge_value(self, result: Result) -> Gap | None:
+        """Return a gap if a task's values name a temporary file of its sandbox, and its attempt may be discarded."""
+        has_files = result.manifest is not None and any(one.attachments for one in result.manifest.outcomes)
+        if has_files or _TEMPORARY_PATH not in (result.raw_record or b"") or not self.is_isolated(result):
+            return None
+        return Gap("temporary", "its result names a temporary file", _TEMPORARY_HINT)
+
+    def judge_files(self, result: Result, obstacle: Obstacle | None) -> Gap | None:
+        """Return the gap for changes that cannot all be applied, if their attempt may be discarded."""
+        if obstacle is None or (obstacle.is_conflict and not self._is_sharing) or not self.is_isolated(result):
+            return None
+        return Gap("files", obstacle.reason, obstacle.remedy)
+
+    def report(self, function: str, gap: Gap) -> None:
+        """Say once why a call runs on this machine, and stop offering a function that keeps failing."""
+        if gap.kind is None:
+            return
+        with self._lock:
+            self._strikes[function, gap.kind] += 1
+            is_last = gap.is_final or self._strikes[function, gap.kind] >= self._max_strikes
+            was_stopped = function in self.stopped
+            if is_last:
+                self.stopped.add(function)
+        if was_stopped:
+            return
+        subject = f"{function}()" if is_last else f"A call of {function}()"
+        if self._strikes[function, gap.kind] == 1:
+            NOTICES.add(explain_stay(subject, gap.reason, gap.remedy), key=f"{function} stays for {gap.kind}")
+        elif is_last:
+            NOTICES.add(wrap_notice(f"All further calls of {function}() run on this machine."))
+
+    def _compare(self, function: str, report: EnvironmentReport, bundle: Bundle, used: ContentRef) -> Gap | None:
+        lacking: set[Distribution] = set()
+        found: list[Difference] = []
+        for kind, name in report.observations:
+            if kind == Kind.NETWORK:
+                return Gap(kind, f"it needs the network ({escape_line(name)})", _NETWORK_HINT)
+            if (kind, name) not in self._compared:
+                self._compared[kind, name] = (
+                    find_packages(kind, name),
+                    list(find_differences(kind, name, bundle.project)),
+                )
+            providers, differences = self._compared.get((kind, name), ([], []))
+            lacking.update(one for one in providers if one.name not in bundle.list_packages(used))
+            # The variables of a dotenv file are sent or withheld one by one.
+            found += (one for one in differences if not (one.kind is Kind.PATH and is_dotenv(Path(one.name))))
+        if found:
+            difference = min(found, key=lambda one: one.kind is Kind.PATH)  # --files would also cover reading it
+            return Gap(difference.kind, *NOTICES.describe_difference(*difference))
+        if report.is_partial:
+            return Gap("partial", "it looked for too many things that its worker lacks")
+        if not lacking:
+            return None
+        names = sorted(one.name for one in lacking)
+        if bundle.add_packages(lacking):
+            NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
+            return _TAINTED
+        return Gap("package", f"it uses {list_names(names)}, which workers cannot install", is_final=True)
+
+
+def describe_variable(name: str) -> Gap:
+    return Gap("withheld", f"it needs the variable {name}", VARIABLE_HINT, is_final=True)
+
+
+def _find_in_error(error: BaseException) -> Gap | None:
+    """Return a gap that an exception shows. The worker does not observe C libraries, and one of 0.4.0 no sockets."""
+    is_result = isinstance(error, UnsupportedValue)
+    if isinstance(error, TaskError) and error.type_name is None:
+        is_result = error.reason in (UNREADABLE, Reason.EXECUTOR_ERROR)
+    if is_result:
+        return Gap("result", f"a worker cannot return its result:\n{_describe(error)}")
+    if isinstance(error, ConfigurationError):  # the worker could not rebuild a global
+        return Gap("global", f"it failed on a worker:\n{_describe(error)}", error.hint or "")
+    if NETWORK_REMEDY in getattr(error, "__notes__", ()):
+        return Gap(Kind.NETWORK, "it needs the network", _NETWORK_HINT)
+    if isinstance(error, ImportError):
+        missing = _MISSING_MODULE.search(str(error))
+        if missing is None or find_spec(missing[1]) is not None:
+            return Gap(Kind.MODULE, f"a worker lacks one of its modules:\n{_describe(error)}")
+    if isinstance(error, FileNotFoundError):
+        for name in re.findall(r"'([^'\0]+)'", str(error)):
+            if os.path.exists(name):
+                return Gap(Kind.PATH, *NOTICES.describe_difference(Kind.PATH, name))
+            if shutil.which(name):
+                return Gap(Kind.PROGRAM, *NOTICES.describe_difference(Kind.PROGRAM, name))
+    return None
+
+
+def _is_foreign(error: BaseException) -> bool:
+    """Return whether an exception comes from the swarm, and not from the call."""
+    return isinstance(error, SwarmError | MemoryError)
+
+
+def _describe(error: BaseException) -> str:
+    text = error.message if isinstance(error, TaskError) else str(error)
+    if not isinstance(error, SwarmError):
+        text = "".join(traceback.format_exception_only(error))
+    return escape_line(text.partition("\n")[0][:500])

@@ -1,0 +1,237 @@
+"""The lane whose processes belong to the program. It needs no root, and its calls use this machine directly."""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import multiprocessing
+import os
+import pickle
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from typing import Any, Final
+
+from swarm.dropin.encoding.pickling import MAIN, is_definition
+from swarm.dropin.guest.bindings import search_libraries
+from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task
+from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome
+from swarm.dropin.lanes.calls import Call, index_parts
+from swarm.dropin.lanes.counts import OWN_WORK
+from swarm.dropin.lanes.names import unwrap_partial
+from swarm.dropin.lanes.processes import Done, OwnProcesses
+from swarm.dropin.lanes.recorder import Recorder
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.script import read_script
+from swarm.dropin.pickles.state import State
+from swarm.dropin.resuming.records import OWN_PREFIX
+from swarm.pool.processes import Processes
+
+__all__: list[str] = []
+
+#: Runs a task in loky's processes, and returns a future for the list with its reply.
+RunInLoky = Callable[[Task], Future[list[Reply]]]
+#: What a process has read counts for all later tasks of its job, and all pools share loky's processes.
+_LOKY_JOB: Final = OWN_PREFIX + os.urandom(8).hex()
+#: A new interpreter imports the program's libraries again.
+_INTERPRETER_START_S: Final = 1.0
+_numbers: Final = itertools.count()
+
+
+class OwnLane(Lane):
+    """The processes that a standard pool would have.
+
+    Args:
+        processes: The pool's arguments. Without a context, they are those of joblib.
+        size: The number of processes.
+        recorder: The pool's recorder.
+        first: The program's globals when the pool was created.
+        is_pool: See ``Setup``.
+
+    Attributes:
+        run_in_loky: joblib's backend sets it.
+        uses_loky: The processes are loky's, so calls need their ``original``.
+        by_pid: The processes, apart from loky's. Programs reach them through the standard pools' private attributes.
+        has_appended: A call has appended to a file.
+    """
+
+    def __init__(self, processes: Processes, size: int, recorder: Recorder, first: Globals, *, is_pool: bool) -> None:
+        self.run_in_loky: RunInLoky | None = None
+        self.uses_loky = processes.context is None and not _sets_main_globals(processes.initializer)
+        self.has_appended = False
+        self.by_pid: Final[dict[int, Any]] = {}
+        self._arguments: Final = processes
+        self._size: Final = size
+        self._recorder: Final = recorder
+        self._is_pool: Final = is_pool
+        self._job: Final = OWN_PREFIX + os.urandom(8).hex()
+        self._processes: OwnProcesses | None = None
+        #: The names of the main module that the processes have, or None if they do not import it.
+        self._inherited: frozenset[str] | None = None
+        self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
+        if self.is_fork:
+            search_libraries()
+            self._inherited = frozenset(first.state.list_main_names())
+        elif processes.context is not None and _can_import_main(processes, first):
+            self._inherited = read_script().names
+            first.script = read_script()
+
+    @property
+    def size(self) -> int:
+        return self._size
+
+    @property
+    def start_s(self) -> float:
+        return 0.0 if self.is_fork else _INTERPRETER_START_S
+
+    def start(self, count: int) -> None:
+        """Create some processes now. They run nothing until they are woken."""
+        self._open().start(count)
+
+    def wake(self) -> None:
+        """Let all processes run their initializer, as those of a standard pool do."""
+        self.start(self._size)
+        self._open().wake()
+
+    def list_layers(self, program: Globals) -> Sequence[bytes]:
+        """Return the layers with the globals that the calls so far use, and that the processes lack."""
+        if self.uses_loky:
+            return ()
+        if self._inherited is None:
+            return program.list_all(self._arguments.initializer, self._arguments.initargs)
+        return program.list_missing(self._inherited)
+
+    def has_all_names(self, program: Globals) -> bool:
+        """Return whether the processes can load any standard pickle, without layers."""
+        if self.uses_loky:
+            return True
+        if self._inherited is None or self.list_layers(program):
+            return False
+        return not program.state.has_new_definitions(self._inherited)
+
+    def accepts(self, _call: Call) -> bool:
+        return True
+
+    def run(self, group: Group, finish: Finish) -> None:
+        program = group.calls[0].context.globals
+        layers = self.list_layers(program)
+        key = None
+        if group.calls[0].is_prepared:
+            key = (_LOKY_JOB if self.uses_loky else self._job, next(_numbers))
+            self._recorder.record_sent(key, group.calls)
+        task = Task(self._pack(group), self._recorder.witness, key, group.limit_s, program.number, len(layers))
+        if self.uses_loky and self.run_in_loky is not None:
+            _call_when_done(self.run_in_loky(task), functools.partial(self._finish_in_loky, group, finish))
+        else:
+            self._open().submit(group.name, task, layers, functools.partial(self._finish, group, finish))
+
+    def run_directly(self, function: str, chunk: bytes, done: Done) -> None:
+        """Start a pickled chunk that needs no layers, and is not recorded."""
+        self._open().submit(function, Task(chunk, self._recorder.witness), (), done)
+
+    def cancel(self, group: Group) -> None:
+        """Do nothing, because every group counts as running."""
+
+    def check_open(self) -> None:
+        if self._processes is not None:
+            self._processes.check_open()
+
+    def close(self) -> None:
+        if self._processes is not None:
+            self._processes.close()
+
+    def abort(self) -> None:
+        if self._processes is not None:
+            self._processes.abort()
+
+    def wait(self) -> None:
+        if self._processes is not None:
+            self._processes.wait()
+
+    def _open(self) -> OwnProcesses:
+        if self._processes is None:
+            given = self._arguments
+            setup = Setup(
+                given.initializer, given.initargs, given.max_calls_per_child, self._recorder.witness, self._is_pool
+            )
+            if self._inherited is None:  # a layer has the initializer, and a fork server might import the main module
+                context = multiprocessing.get_context("spawn")
+                setup = setup._replace(initializer=None, initargs=())
+                self._processes = OwnProcesses(context, self._size, setup, self.by_pid, imports_main=False)
+            else:
+                self._processes = OwnProcesses(given.context, self._size, setup, self.by_pid)
+        return self._processes
+
+    def _pack(self, group: Group) -> Any:
+        first = group.calls[0]
+        if first.context.function is None:
+            return first.original or first.data
+        if self.uses_loky:
+            return Chunk([call.original for call in group.calls])
+        parts, rows = index_parts(first.context.function, group.calls)
+        return [part.read() for part in parts], rows
+
+    def _finish_in_loky(self, group: Group, finish: Finish, future: Future[list[Reply]]) -> None:
+        try:
+            (reply,) = future.result()
+        except BaseException as exc:  # noqa: BLE001 -- a call may raise anything
+            if _is_unsent(exc) and group.calls[0].is_prepared:
+                self.uses_loky = False  # our own pickles also cover locks, and globals that the script must create
+                finish(Outcome())
+            else:
+                finish(exc)
+        else:
+            self._finish(group, finish, reply)
+
+    def _finish(self, group: Group, finish: Finish, reply: Reply | BaseException) -> None:
+        if isinstance(reply, BaseException):
+            finish(reply)
+            return
+        values, took_s, has_appended = reply
+        self.has_appended |= has_appended
+        self._recorder.note_result()
+        entries = values if group.calls[0].is_prepared else [values]
+        finished = {index: functools.partial(tuple, (True, entry)) for index, entry in enumerate(entries)}
+        finish(Outcome(finished=finished, count=len(values), took_s=took_s, work=OWN_WORK))
+
+
+def _call_when_done(future: Future[Any], callback: Callable[[Future[Any]], None]) -> None:
+    """Call a function in another thread, even if a future is done already. This one holds the scheduler's lock."""
+    adding = {threading.get_ident()}
+
+    def call(_future: object) -> None:
+        if threading.get_ident() in adding:
+            threading.Thread(target=callback, args=(future,), name="pool_results", daemon=True).start()
+        else:
+            callback(future)
+
+    future.add_done_callback(call)
+    adding.clear()
+
+
+def _is_unsent(error: BaseException) -> bool:
+    """Return whether loky could not pickle a task. Only its message tells that from a result's error."""
+    return isinstance(error, pickle.PicklingError) and "pickle the task" in str(error) and FROM_CALL not in vars(error)
+
+
+def _sets_main_globals(initializer: Any) -> bool:
+    """Return whether an initializer belongs to the main module. In loky, calls would not see what it stores there."""
+    return getattr(unwrap_partial(initializer), "__module__", None) == MAIN
+
+
+def _can_import_main(processes: Processes, program: Globals) -> bool:
+    """Return whether new interpreters should start as usual, or else get everything from layers."""
+    script = read_script()
+    initializer: Any = processes.initializer
+    has_initializer = True
+    if is_definition(initializer):
+        name = initializer.__qualname__
+        has_initializer = "<" not in name and (initializer.__module__ != MAIN or name.split(".")[0] in script.names)
+    if has_initializer and script.is_guarded(program.state.line):
+        return True
+    try:
+        State(origin=program.state).pickle_part(processes.initargs)
+    except (NeedsThisMachine, pickle.PicklingError, TypeError):  # only multiprocessing can pass a lock
+        return True
+    return False

@@ -1,0 +1,28 @@
+"""What a pool's lanes know about it."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from swarm.content.layout import Layout
+from swarm.dropin.lanes.names import name_function
+from swarm.dropin.lanes.recorder import Recorder
+from swarm.dropin.options import Options
+from swarm.dropin.placement import Placement
+from swarm.pool.processes import Processes
+
+__all__: list[str] = []
+
+
+class PoolSettings(NamedTuple):
+    """A pool's arguments, and its ``layout`` as it was when the pool was created."""
+
+    processes: Processes
+    options: Options
+    placement: Placement
+    layout: Layout
+    recorder: Recorder
+
+    @property
+    def initializer_name(self) -> str:
+        return name_function(self.processes.initializer)

@@ -1,0 +1,291 @@
+"""A pool's job, and the sending of the code, globals and files that its calls need."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import attrs
+
+from swarm.content.call_text import summarize_arguments
+from swarm.content.call_values import InputFile
+from swarm.content.calls import ISOLATED_LABEL
+from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
+from swarm.dropin.guest import runner
+from swarm.dropin.guest.own import Invocation
+from swarm.dropin.lanes import shared_files
+from swarm.dropin.lanes.earlier import EarlierResults
+from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
+from swarm.dropin.lanes.job import JobLane
+from swarm.dropin.lanes.names import name_program
+from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
+from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.pickles.copies import Copies
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.state import Global, Layer, State
+from swarm.dropin.placement import Placement
+from swarm.errors import ConfigurationError
+from swarm.functions.definitions import define_plain
+from swarm.functions.source import ARGUMENT_READERS
+from swarm.pool.dispatcher import Dispatcher
+from swarm.pool.swarms import Session, open_session
+
+__all__: list[str] = []
+
+#: Every call repeats its layers, so larger ones are uploaded once.
+_MAX_INLINE_LAYER_BYTES: Final = 2048
+_NUMBERS: Final = frozenset({bool, float, int})
+
+
+class Sender:
+    """The owner of a job. One thread at a time may use it.
+
+    Args:
+        pool: The pool.
+        program: Its globals.
+
+    Attributes:
+        is_refused: The root does not let this user run calls on its workers.
+    """
+
+    def __init__(self, pool: PoolSettings, program: Globals) -> None:
+        self.is_refused = False
+        is_local = pool.placement is Placement.LOCAL_SWARM
+        self.place: Final = (ThisMachine if is_local else OtherMachines)(pool, program.environment)
+        self._pool: Final = pool
+        #: The own lane has had the calls for a while, and has given them their keys.
+        self._is_late: Final = pool.placement is Placement.BOTH
+        self._tracker: Final = Tracker(pool.layout) if pool.layout.shared else None
+        self._definition: Final = attrs.evolve(
+            define_plain(runner.run), is_deterministic=pool.options.job.is_spot_checked
+        )
+        self._parts: Final = Parts()
+        self._copies: Final = Copies()
+        self._shipments: Final[dict[str, Shipment]] = {}
+        self._file_sender: shared_files.Sender | None = None
+        self._files = shared_files.Version()
+        self.begin(program)
+        self.dispatcher: Final = Dispatcher(self.place, functools.partial(_open_session, self.place))
+        self.lane: Final = JobLane(self.place, self.dispatcher, pool.recorder)
+
+    def begin(self, program: Globals) -> None:
+        """Let later calls have other globals."""
+        self.program = program
+        self._state = State(self.place.check, origin=program.state)
+        self._layers: list[Part] = []
+        self._settings = self.place.read_settings(program)
+        self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
+        self._compared: set[Global] = set()
+        self._fingerprint = b""
+        self._measure: tuple[int, ...] = ()
+        self._has_arguments = False
+        self._is_interrupted = False
+        self._initializer: Part | None = None
+
+    def release(self) -> None:
+        self._state.release()
+
+    def count_processes(self) -> int:
+        """Return the number of calls that can run at once. This waits until there is a worker."""
+        try:
+            return self.place.size or self.place.wait_for_processes(self.lane.get_run())
+        except ConfigurationError as exc:
+            self.is_refused = not isinstance(exc, UnsuitableWorkers)
+            raise
+
+    def check_initializer(self) -> None:
+        """Raise ``NeedsThisMachine`` if the initializer does."""
+        state = State(origin=self.program.state)
+        self._pickle_initializer(state)
+        state.take_layer()
+
+    def check_call(self, name: str, parts: Sequence[Part], data: bytes, invocation: Invocation | None = None) -> None:
+        """Raise ``ConfigurationError`` if a call's own pickles have a secret."""
+        subject = f"a call of {name}()"
+        for part in parts:
+            if not part.is_checked:
+                self.place.check(part.read(), subject)
+                part.is_checked = True
+        # The search would slow down the shortest calls.
+        if invocation is None or invocation[2] or not _NUMBERS.issuperset(map(type, invocation[1])):
+            self.place.check(data, subject)
+
+    def ship(self, name: str, map_key: object, arguments: object = None) -> Shipment:
+        """Send the code, globals and files for a call that has been pickled.
+
+        Raises:
+            NeedsThisMachine: This and all later calls must run on the own lane.
+            ConfigurationError: Neither this nor any later call can be sent.
+        """
+        if self._measure != self.program.state.measure():
+            self._shipments.clear()
+            measure = self.program.state.measure()
+            self._state.follow()
+            self._send_state(name)  # the bundle's notices cover the shared files that it has
+            self._fingerprint = self._define(name)
+            self._measure = measure
+        self._send_files(map_key, arguments)
+        if name not in self._shipments:
+            self._shipments[name] = self._create_shipment(name, tuple(sorted(self._state.own_modules)))
+        return self._shipments[name]
+
+    def share(self, parts: Iterable[Part], *, is_full: bool = False) -> None:
+        """Upload those of a call's large parts that should not travel with it, or with ``is_full``, all of them."""
+        for part in parts:
+            if part.inline_bytes >= MIN_PART_BYTES:
+                max_inline_bytes = 0 if part.is_used or is_full else MAX_INLINE_PART_BYTES
+                self._upload(part, max_inline_bytes, keeps_copy=self._pool.placement.falls_back)
+                part.is_used = True
+
+    def summarize(self, invocation: Invocation) -> str | None:
+        """Return the text of a call's arguments, or None if it can be made from their pickle."""
+        _, args, kwargs = invocation
+        return None if are_plain(args, kwargs) else summarize_arguments(args, kwargs)
+
+    @property
+    def are_workers_isolated(self) -> bool:
+        return isinstance(self.place, OtherMachines) and self.place.are_isolated
+
+    def isolate(self, shipment: Shipment) -> Shipment:
+        """Return a shipment that only isolated workers can take, whichever others join later."""
+        labels = (*shipment.route.labels, ISOLATED_LABEL)
+        return attrs.evolve(shipment, route=attrs.evolve(shipment.route, labels=labels))
+
+    def list_files_again(self) -> None:
+        if self._tracker is not None:
+            self._tracker.request_listing()
+
+    def open_earlier(self) -> EarlierResults:
+        return EarlierResults(self.place, self.lane, self._pool.recorder)
+
+    def _send_files(self, map_key: object, arguments: object) -> None:
+        if self._tracker is None:
+            return
+        if self._file_sender is None and isinstance(self.place, OtherMachines):
+            self._file_sender = shared_files.Sender(self._tracker, self.lane.get_run(), self.place.list_sent_code)
+        # The program's own writes wait for the lock, and must not wait for the root if it runs the calls itself.
+        with contextlib.nullcontext() if self._is_late else LOCK:
+            with LOCK:
+                changed = self._tracker.find_changes(map_key, arguments)
+            if not self._is_late:
+                self._pool.recorder.observe_files(self._tracker, changed)
+            version = shared_files.Version() if self._file_sender is None else self._file_sender.send(changed)
+        if version != self._files:
+            self._files = version
+            self._shipments.clear()
+
+    def _define(self, name: str) -> bytes:
+        state = self._state
+        processes = self._pool.processes
+        if self._initializer is not None:
+            state.add_fingerprint("the initializer", self._initializer.fingerprint)
+        elif processes.initializer is not None and "the initializer" not in state.fingerprints:
+            state.digest_value("the initializer", (processes.initializer, processes.initargs))
+        if self.place.is_fork:
+            state.digest_globals()
+        self.place.find_route(name, state, self.lane.get_run())  # this completes the bundle
+        if self._is_late:
+            return b""
+        options = self.place.job_options
+        basis = Basis(
+            choice=(type(self.place), self.place.may_pickle, options.labels, options.trusted_only, options.acceptance),
+            variables=self.place.list_variables(self._settings),
+            is_fork=self.place.is_fork,
+            code=self.place.list_sent_code(),
+        )
+        dependencies = list_dependencies(state, self._pool, self._settings, basis)
+        return self._pool.recorder.define(name, dependencies, state.generators)
+
+    def _create_shipment(self, name: str, own_modules: tuple[str, ...] | None) -> Shipment:
+        initializer = None
+        if self._initializer is not None and own_modules is not None:
+            initializer = (self._initializer, self._create_shipment(self._pool.initializer_name, None))
+        return Shipment(
+            definition=self._definition,
+            route=self.place.find_route(name, self._state, self.lane.get_run(), self._files.snapshot),
+            fingerprint=self._fingerprint,
+            witness=self.place.witness,
+            state=self.program.number,
+            layers=tuple(self._layers),
+            updates=self._files.updates,
+            own_modules=own_modules,
+            initializer=initializer,
+            max_calls_per_child=self._pool.processes.max_calls_per_child,
+        )
+
+    def _send_state(self, name: str) -> None:
+        if self._pool.processes.initializer is None or self._initializer is not None or self.place.is_fork:
+            self._send_layers(name)
+            return
+        part = self._parts.find(self._pickle_initializer(self._state))
+        if self._is_late:
+            self.program.check_initializer(self._state)
+        self.place.check(part.read() if part.upload is None else b"", "the initializer")
+        self._send_layers(name)
+        self._upload(part, MIN_PART_BYTES)
+        self._initializer = part
+
+    def _pickle_initializer(self, state: State) -> bytes:
+        initializer: Any = self._pool.processes.initializer
+        try:
+            return state.pickle_part((functools.partial(initializer, *self._pool.processes.initargs), None)).data
+        except (NeedsThisMachine, ConfigurationError):
+            raise
+        except Exception as exc:  # a fork would not have to pickle it
+            raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
+
+    def _send_layers(self, name: str) -> None:
+        if self.place.is_fork:
+            return
+        if self._is_interrupted:
+            raise ConfigurationError("the pool was interrupted while it read the globals; create a new one")
+        self._is_interrupted = True
+        self._unsent += filter(None, [self._state.take_layer()])
+        self._is_interrupted = False
+        if self._is_late:
+            self.program.check_unchanged(self._state, self._state.values.keys() - self._compared)
+            self._compared.update(self._state.values)
+        if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
+            self._has_arguments = True
+            step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
+            self.place.check(step, "the command line")
+            self._unsent.append(Layer(step, ["sys.argv"], []))
+        self.count_processes()  # nothing is sent without both consents
+        self.place.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
+        if variables := self.place.release_variables(self._state):
+            self._unsent.insert(0, variables)  # modules read them on import
+        for layer in self._unsent:
+            self.place.announce(layer, self._state)
+        self._upload_layers()
+
+    def _upload_layers(self) -> None:
+        """Upload the unsent layers as one part, or separately if joining them would copy a large one."""
+        while self._unsent:
+            count = len(self._unsent)
+            if sum(len(layer.data) for layer in self._unsent) > MAX_COPIED_BYTES:
+                count = 1
+            part = self._parts.find(b"".join(layer.data for layer in self._unsent[:count]))
+            self._upload(part, _MAX_INLINE_LAYER_BYTES)
+            self._layers.append(part)
+            del self._unsent[:count]
+
+    def _upload(self, part: Part, max_inline_bytes: int, *, keeps_copy: bool = False) -> None:
+        """Upload a part, and free its memory. With ``keeps_copy``, the own lane can still read it."""
+        if part.inline_bytes <= max_inline_bytes:
+            return
+        run = self.lane.get_run()
+        ref = upload_pickle(run.client, run.job, part.read())
+        part.upload = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
+        if not keeps_copy or (not self._is_late and self._copies.add(part)):
+            part.data = None
+
+
+def _open_session(place: OtherMachines | ThisMachine, resources: contextlib.ExitStack) -> Session:
+    return open_session(place, place.job_options, (), name_program(), resources)

@@ -1,0 +1,48 @@
+"""The task for a group of calls."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Sequence
+
+from swarm.content.call_text import summarize_arguments
+from swarm.content.dropin_format import add_format
+from swarm.dropin.lanes.calls import Call, index_parts
+from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.pickles.parts import Part
+from swarm.dropin.resuming.records import TaskKey
+from swarm.pool.calls import Draft
+
+__all__: list[str] = []
+
+
+def draft_group(
+    function: Part, shipment: Shipment, calls: Sequence[Call], limit_s: float | None, task: TaskKey = ("", 0)
+) -> Draft:
+    """Return the task for some calls. Without any, it calls the function once, without arguments."""
+    parts, rows = index_parts(function, calls)
+    route = shipment.route.refresh()
+    data = add_format(pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))]))
+    sources = [part.source for part in parts]
+    layers = tuple(layer.source for layer in shipment.layers)
+    args = (sources, data, shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
+    options: dict[str, object] = {}
+    if shipment.updates:
+        options["updates"] = shipment.updates
+    if shipment.witness is not None:
+        options["witnessed"] = (*shipment.witness, *task)
+    return Draft(
+        definition=shipment.definition,
+        route=route,
+        arguments=route.encode_arguments(args, options),
+        initializer=None if shipment.initializer is None else draft_group(*shipment.initializer, [], None),
+        max_calls_per_child=shipment.max_calls_per_child,
+        summary=_summarize(calls) if calls else None,
+    )
+
+
+def _summarize(calls: Sequence[Call]) -> str:
+    first = calls[0].summary
+    if first is None:
+        first = summarize_arguments(*pickle.loads(calls[0].data))  # noqa: S301 -- this process made it
+    return f"{first} and {len(calls) - 1:,} more" if len(calls) > 1 else first

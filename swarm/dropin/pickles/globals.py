@@ -1,0 +1,195 @@
+"""The program's globals for one pool, and the layers with those that the own lane's processes lack.
+
+The standard pools send only the names of the main module's functions and classes. The drop-ins also accept a name that
+is bound after a fork or in the main block, and a script that new interpreters cannot import because it has no guard.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import pkgutil
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from types import BuiltinFunctionType, FunctionType, ModuleType
+from typing import Any, Final
+
+from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.encoding.pickling import MAIN, Pickler
+from swarm.dropin.encoding.settings import read_settings
+from swarm.dropin.guest.layers import add_global
+from swarm.dropin.loading import load
+from swarm.dropin.pickles.keeper import Keeper
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.script import Script
+from swarm.dropin.pickles.state import Global, State, describe_global
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+_INITIALIZER: Final = "the initializer"
+#: A global of these types can change only by being bound again, which a state does not see.
+_CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
+_numbers: Final = itertools.count(1)
+
+
+class Globals:
+    """The program's globals and settings, as they are when this is created.
+
+    Args:
+        has_options: See ``State``.
+        initializer: The pool's initializer and its arguments, if it has one.
+
+    Attributes:
+        number: It is higher than that of all earlier ones.
+        state: Pickles the calls.
+        lock: Guards that.
+        environment: The program's variables.
+        settings: Its other settings. Some belong to the thread that creates the pool.
+        digest_s: The time that the digests have taken, which is a measure of the globals' size.
+        script: The main module, if the own lane's processes import it again.
+    """
+
+    def __init__(self, *, has_options: bool, initializer: tuple[object, object] | None = None) -> None:
+        self.number: Final = next(_numbers)
+        self.state: Final = State(has_options=has_options)
+        self.lock: Final = threading.RLock()
+        self.environment: Final = dict(os.environ)
+        self.settings: Final = read_settings({})
+        self.script: Script | None = None
+        self.digest_s = 0.0
+        self.is_released = False
+        self._initializer = initializer
+        self._keeper: Keeper | None = None
+        #: The digests of the globals as the own lane has them. That of the initializer has no key.
+        self._inherited: Final[dict[Global | None, bytes | None]] = {}
+        self._layers: Final[list[bytes]] = []
+        self._measure: tuple[int, ...] = ()
+        self._added: Final[set[str]] = set()
+        self._pickler: Pickler | None = None
+        self._whole: State | None = None
+
+    def release(self) -> None:
+        """Let go of the program's objects, so that they are finalised when it expects."""
+        with self.lock:
+            self.is_released = True
+            self.state.release()
+            self._pickler = None
+            self._whole = None
+            self._initializer = None
+            if self._keeper is not None:
+                self._keeper.close()
+
+    def keep(self) -> None:
+        """Preserve the present values for comparisons. Call this just before the own lane's processes are forked."""
+        self._keeper = Keeper(self._digest_by_name)
+
+    def digest(self) -> None:
+        """Give the state the fingerprints of the initializer and of the new globals, as the own lane has them."""
+        started_at = time.thread_time()
+        state = self.state
+        asked: dict[Global | None, str] = {}
+
+        def ask(key: Global, value: object) -> None:
+            is_constant = type(value) in _CONSTANT_TYPES and "." not in key.name
+            if self._keeper is not None and not is_constant:
+                self._keeper.ask(key)  # it works while this process does
+                asked[key] = describe_global(key, value)
+
+        if self._initializer is not None and _INITIALIZER not in state.fingerprints:
+            if self._keeper is not None:
+                self._keeper.ask(None)
+                asked[None] = _INITIALIZER
+            self._inherited[None] = state.digest_value(_INITIALIZER, self._initializer)
+        state.digest_globals(ask)
+        self.digest_s += time.thread_time() - started_at
+        for key, description in asked.items():
+            if self._keeper is not None and (digest := self._keeper.read_answer()):
+                self._inherited[key] = digest
+                state.fingerprints[description] += digest
+        if self.script is not None and self._find_diverging():
+            state.add_fingerprint("the script", self.script.source)
+
+    def check_unchanged(self, sent: State, keys: Iterable[Global]) -> None:
+        """Raise ``NeedsThisMachine`` unless the own lane has the same values of some globals as another state."""
+        if name := self._find_diverging():
+            raise NeedsThisMachine(f"a global that new interpreters may have with another value ({name})")
+        for key in keys:
+            value = sent.values[key]
+            digest = self._inherited.get(key) or self.state.digests.get(key)
+            is_known = digest is None or digest == sent.fingerprints.get(describe_global(key, value))
+            if not is_known and digest != sent.digest_again(key, value):
+                raise NeedsThisMachine(f"a global that has changed since the pool was created ({key})")
+
+    def check_initializer(self, sent: State) -> None:
+        if (digest := self._inherited.get(None)) and digest != sent.digest_again(None, self._initializer):
+            raise NeedsThisMachine("arguments for its initializer that have changed since it was created")
+
+    def list_missing(self, inherited: frozenset[str]) -> Sequence[bytes]:
+        """Return the layers for processes that have some names of the main module."""
+        with self.lock:
+            if self._measure != self.state.measure():
+                self.state.digest_globals()
+                self._measure = self.state.measure()
+                if layer := b"".join(self._pickle_missing(inherited)):
+                    self._layers.append(layer)
+            return tuple(self._layers)
+
+    def list_all(self, initializer: Callable[..., object] | None, initargs: Sequence[Any]) -> Sequence[bytes]:
+        """Return the layers for processes without the main module. The first ends by calling the initializer."""
+        with self.lock:
+            if self._whole is None:
+                load("swarm.dropin.guest.runner")  # the steps are named after that module
+                self._whole = State(origin=self.state)
+                self._whole.pickle_part((initializer, initargs))
+            if self._measure != self.state.measure():
+                self._whole.follow()
+                try:
+                    layer = self._whole.take_layer()
+                except NeedsThisMachine as exc:
+                    hint = 'create the pool under: if __name__ == "__main__":'
+                    raise ConfigurationError(f"new processes cannot get {exc}", hint=hint) from None
+                self._measure = self.state.measure()
+                self._layers.append(b"" if layer is None else layer.data)
+                if len(self._layers) == 1 and initializer is not None:
+                    self._layers.append(self._whole.pickle_step(initializer, *initargs))
+            return tuple(self._layers)
+
+    def _digest_by_name(self, key: Global | None) -> bytes | None:
+        if key is None:
+            return self.state.digest_again(None, self._initializer)
+        try:
+            value = pkgutil.resolve_name(f"{key.module}:{key.name}") if key.module in sys.modules else None
+        except AttributeError:  # it was bound later
+            return None
+        return value if value is None else self.state.digest_again(key, value)
+
+    def _find_diverging(self) -> str | None:
+        """Return a global that calls use, and that the script may change in code which only the program runs."""
+        if self.script is None:
+            return None
+        values = dict(self.state.values)  # another thread may be adding to it
+        changed: set[str] = set()
+        for owner, names in self.script.changes.items():
+            if Global(MAIN, owner) not in values:
+                changed |= names
+        for key, value in values.items():
+            is_imported = key.module != MAIN or key.name in self.script.names
+            if is_imported and key.name.rpartition(".")[2] in changed and type(value) is not ModuleType:
+                return str(key)
+        return None
+
+    def _pickle_missing(self, inherited: frozenset[str]) -> Iterable[bytes]:
+        for key, value in self.state.values.items():
+            is_missing = key.module == MAIN and key.name not in inherited and not key.name.startswith("__")
+            if not is_missing or key.name in self._added or key in self.state.stored:
+                continue
+            self._added.add(key.name)
+            known = {name: one for name, one in vars(sys.modules[MAIN]).items() if name in inherited}
+            self._pickler = self._pickler or Pickler(known)
+            with contextlib.suppress(Exception):  # the call then gets a NameError, as in a standard pool
+                Pickler(known).dumps(value)  # after a failure, the shared pickler would refer to what was never sent
+                yield self._pickler.dumps((add_global, (key.name, value)))

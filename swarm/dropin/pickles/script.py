@@ -1,0 +1,86 @@
+"""What a new interpreter gets by importing the main module, as after ``spawn``."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import re
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.pickles.state import list_bound
+
+__all__: list[str] = []
+
+#: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
+_GUARD: Final = re.compile("__name__|MainProcess|parent_process")
+_CHANGING_METHODS: Final = frozenset(
+    {"add", "append", "clear", "extend", "insert", "pop", "read", "remove", "setdefault", "sort", "update"}
+)
+
+
+class Script(NamedTuple):
+    """The main module's source.
+
+    Attributes:
+        guards: The lines of the guarded blocks.
+        names: The globals that are bound outside of those.
+        changes: The names that each function or class may change, and under "", those that the guarded blocks may.
+            An attribute counts by itself too, because it may belong to another module.
+    """
+
+    source: bytes = b""
+    guards: Sequence[range] = ()
+    names: frozenset[str] = frozenset()
+    changes: Mapping[str, frozenset[str]] = {}
+
+    def is_guarded(self, line: int) -> bool:
+        """Return whether an import skips a line. That is 0 once the main module has ended."""
+        return any(line in guard or not line for guard in self.guards)
+
+
+@functools.cache
+def read_script() -> Script:
+    main = sys.modules[MAIN]
+    if getattr(main.__spec__, "name", "").endswith("__main__"):  # multiprocessing does not import such a module
+        return Script()
+    try:
+        source = Path(main.__file__ or "").read_bytes()
+        statements = ast.parse(source).body
+    except (AttributeError, OSError, SyntaxError, ValueError):  # it has no file
+        return Script()
+    guards = [one for one in statements if isinstance(one, ast.If) and _GUARD.search(ast.unparse(one.test))]
+    names = _list_bound([one for one in statements if one not in guards])
+    changes = {"": (names & _list_bound([*guards])).union(*map(_list_changed, guards))}
+    for statement in statements:
+        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
+            changes[statement.name] = frozenset(_list_changed(statement))
+    lines = [range(one.lineno, (one.end_lineno or 0) + 1) for one in guards]
+    return Script(source, lines, names, changes)
+
+
+def _list_bound(statements: list[ast.stmt]) -> frozenset[str]:
+    return frozenset(list_bound(compile(ast.Module(statements, []), "", "exec", dont_inherit=True)))
+
+
+def _list_changed(statement: ast.stmt) -> Iterator[str]:
+    for node in ast.walk(statement):
+        if isinstance(node, ast.Global):
+            yield from node.names
+        elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            yield from _list_path(node)
+        elif isinstance(node, ast.Attribute) and node.attr in _CHANGING_METHODS:
+            yield from _list_path(node.value)
+
+
+def _list_path(node: ast.expr) -> Iterator[str]:
+    """Yield the names in an expression such as ``settings.LIMITS["size"]``."""
+    while isinstance(node, ast.Attribute | ast.Subscript):
+        if isinstance(node, ast.Attribute):
+            yield node.attr
+        node = node.value
+    if isinstance(node, ast.Name):
+        yield node.id

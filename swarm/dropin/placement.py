@@ -1,0 +1,64 @@
+"""The choice of the machines on which a pool's calls may run. ``docs/reference/placement.md`` has the rules."""
+
+from __future__ import annotations
+
+import enum
+import os
+from types import SimpleNamespace
+from typing import Final
+
+from swarm.api.login import has_login
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.options import Options
+
+__all__: list[str] = []
+
+#: What ``swarm python`` has decided. ``variables`` let a new interpreter of the local swarm find this package.
+LAUNCH: Final = SimpleNamespace(is_local=False, variables={})
+
+
+class Placement(enum.Enum):
+    #: The own lane runs all calls.
+    HERE = enum.auto()
+    #: The own lane starts at once, and workers help.
+    BOTH = enum.auto()
+    #: Workers run the calls, and the own lane runs those that they cannot serve.
+    WORKERS = enum.auto()
+    #: Only a pool that shares objects between its processes uses the own lane.
+    WORKERS_ONLY = enum.auto()
+    #: The same, with the local swarm as the workers.
+    LOCAL_SWARM = enum.auto()
+
+    @property
+    def starts_here(self) -> bool:
+        return self in (Placement.HERE, Placement.BOTH)
+
+    @property
+    def falls_back(self) -> bool:
+        """Whether a call runs here after workers have turned out to lack something."""
+        return self in (Placement.BOTH, Placement.WORKERS)
+
+
+def choose_placement(options: Options) -> Placement:
+    job = options.job
+    needs_workers = bool(job.reward_wei or job.labels or job.is_spot_checked)
+    if options.client is None and (LAUNCH.is_local or not has_login(os.environ)):
+        needs_job = needs_workers or job.name is not None or options.with_local is False
+        return Placement.LOCAL_SWARM if needs_job else Placement.HERE
+    if needs_workers or options.with_local is False:
+        return Placement.WORKERS_ONLY
+    return Placement.BOTH if options.with_local else Placement.WORKERS
+
+
+def follow_earlier_run(placement: Placement, *, is_own: bool) -> Placement:
+    """Return the placement that can find an earlier run's results. ``is_own`` says that its calls started here."""
+    if is_own and placement is Placement.WORKERS:
+        NOTICES.add("The previous run used this machine, so this one does too, as with --with-local.")
+        return Placement.BOTH
+    if not is_own and placement is Placement.BOTH:
+        NOTICES.add(
+            "The previous run used only workers, so this one needs them too.\n"
+            "To start again without waiting for them, omit --resume."
+        )
+        return Placement.WORKERS
+    return Placement.LOCAL_SWARM if not is_own and placement is Placement.HERE else placement

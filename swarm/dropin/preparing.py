@@ -1,0 +1,273 @@
+"""The pickling of a pool's calls.
+
+A *prepared* call has its own pickle and key, so that a worker can run it, and a later run can reuse its result. That
+costs some microseconds, so calls that are hardly longer are pickled together instead, as in a standard pool.
+"""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import pickle
+import time
+from collections.abc import Sequence
+from multiprocessing.reduction import ForkingPickler
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from swarm.dropin.encoding.pickling import is_definition
+from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.guest.own import Chunk, Invocation
+from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
+from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
+from swarm.dropin.lanes.names import name_function, unwrap_partial
+from swarm.dropin.lanes.own import OwnLane
+from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.pickles.copies import Copies
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.errors import ConfigurationError
+from swarm.formatting.secrets import is_secret_variable
+from swarm.privacy.variables import list_variables
+
+if TYPE_CHECKING:
+    from swarm.dropin.lanes.sending import Sender
+
+__all__: list[str] = []
+
+#: While the pickles of unfinished calls take more memory than this, large arguments are uploaded or moved to a file.
+MAX_HELD_BYTES: Final = 128_000_000
+_MAX_CONTEXTS: Final = 16
+#: The modules of random number generators, as pickles have them.
+_GENERATORS: Final = (b"\x8c\x06random", b"numpy.random")
+
+
+class Piece(NamedTuple):
+    """Consecutive calls of a chunk.
+
+    Attributes:
+        chunk: The calls.
+        number: Their chunk's number.
+        first_index: The index of the first for ``receiver``.
+    """
+
+    chunk: Chunk
+    number: int
+    receiver: Receiver
+    first_index: int
+    series: Series
+
+
+class UnsendableCall(Exception):
+    """One call cannot be sent, but later ones can. The argument says why."""
+
+
+class Preparer:
+    """The maker of one pool's calls. One thread at a time may use it.
+
+    Attributes:
+        program: The globals that new calls see.
+        chunks: Yields the numbers of chunks.
+    """
+
+    def __init__(self, pool: PoolSettings, own: OwnLane, program: Globals) -> None:
+        self.chunks: Final = itertools.count()
+        self._pool: Final = pool
+        self._own: Final = own
+        self._is_metered: Final = bool(pool.options.job.reward_wei) or pool.options.job.is_spot_checked
+        self._parts: Final = Parts()
+        self._copies: Final = Copies()
+        self._tracker: Tracker | None = None
+        self.begin(program)
+
+    def begin(self, program: Globals) -> None:
+        self.program = program
+        self._contexts: dict[tuple[object, ...], Context] = {}
+        self._fingerprint = b""
+        self._measure: tuple[int, ...] = ()
+
+    def is_divisible(self, chunk: Chunk, series: Series) -> bool:
+        """Return whether a chunk's calls may run in different processes.
+
+        A standard pool gives them one copy of their function and arguments, so a call can leave state for the next.
+        """
+        if series.has_chunksize or self._pool.processes.max_calls_per_child is not None:  # workers count tasks
+            return False
+        if series.is_divisible is None:
+            if len(chunk.items) == 1 or chunk.function is None or not series.has_chunks:
+                return True
+            series.is_divisible = not self._pool.placement.starts_here or self._is_stateless(chunk, series)
+        return series.is_divisible
+
+    def prepare(self, piece: Piece, sender: Sender | None, held_bytes: int) -> tuple[list[Call], dict[int, Exception]]:
+        """Return a piece's calls, and the errors of those that cannot be pickled. Without a sender, they start here.
+
+        Raises:
+            NeedsThisMachine: The calls have something that only the standard pickler can pass.
+            UnsendableCall: One of them has a secret.
+            ConfigurationError: No call of this pool can be sent.
+        """
+        series = piece.series
+        started_at = time.thread_time()
+        pickler = self._get_pickler(piece.chunk, series)
+        is_fixed = not self.is_divisible(piece.chunk, series)
+        is_alone = self._is_metered and not series.has_chunksize
+        calls = []
+        failures = {}
+        for offset in range(len(piece.chunk.items)):
+            try:
+                invocation = piece.chunk.get_invocation(offset)
+                with self.program.lock:
+                    parts, data = pickler.dumps(*invocation)
+            except NeedsThisMachine:
+                raise
+            except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
+                failures[piece.first_index + offset] = exc
+                continue
+            is_full = held_bytes > MAX_HELD_BYTES
+            if sender is None:
+                context, size_bytes = self._keep(invocation, parts, series, is_full=is_full)
+            else:
+                context, size_bytes = self._send(sender, invocation, parts, data, series, is_full=is_full)
+            held_bytes += len(data) + size_bytes
+            call = Call(
+                context,
+                tuple(parts[1:]),
+                data,
+                _summarize(invocation) if sender is None else sender.summarize(invocation),
+                piece.receiver,
+                piece.first_index + offset,
+                piece.number if series.has_chunks else next(self.chunks),
+                is_fixed,
+                is_alone,
+                len(data) + size_bytes,
+                series.key,
+                is_staying=sender is None and not self._pool.placement.starts_here,
+                original=invocation if self._own.uses_loky else None,
+            )
+            calls.append(call)
+            self._pool.recorder.identify(call)
+        if series.count:  # the first call also pays for the search for globals
+            series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
+        return calls, failures
+
+    def pickle_together(self, piece: Piece) -> Call:
+        """Return one call for all of a piece. The errors of the standard pickler pass through."""
+        chunk = piece.chunk
+        data = b"" if self._own.uses_loky else bytes(ForkingPickler.dumps(chunk, pickle.HIGHEST_PROTOCOL))
+        name = name_function(chunk.get_function())
+        if (context := self._contexts.get((name,))) is None:
+            context = self._contexts[name,] = Context(name, None, self.program)
+        return Call(
+            context,
+            (),
+            data,
+            None,
+            piece.receiver,
+            piece.first_index,
+            piece.number,
+            is_fixed=True,
+            is_alone=True,
+            size_bytes=len(data),
+            map_key=piece.series.key,
+            count=len(chunk.items),
+            is_staying=True,
+            original=chunk if self._own.uses_loky else None,
+        )
+
+    def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
+        if series.pickler is None:
+            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope)
+        return series.pickler
+
+    def _is_stateless(self, chunk: Chunk, series: Series) -> bool:
+        function = unwrap_partial(chunk.function)
+        if not (is_definition(function) or inspect.ismethoddescriptor(function) or type(function).__name__ == "ufunc"):
+            return False
+        try:
+            with self.program.lock:
+                parts, data = self._get_pickler(chunk, series).dumps(*chunk.get_invocation(0))
+        except Exception:  # noqa: BLE001 -- the standard pickler gets the whole chunk
+            return False
+        return not any(name in pickled for pickled in (data, *map(Part.read, parts)) for name in _GENERATORS)
+
+    def _send(
+        self,
+        sender: Sender,
+        invocation: Invocation,
+        parts: Sequence[Part],
+        data: bytes,
+        series: Series,
+        *,
+        is_full: bool,
+    ) -> tuple[Context, int]:
+        """Send what a call needs. Return its context, and the memory that its large parts take."""
+        name = name_function(invocation[0])
+        try:
+            sender.check_call(name, parts, data, invocation)
+        except ConfigurationError as exc:
+            raise UnsendableCall(exc) from None
+        shipment = sender.ship(name, series.key, invocation)
+        sender.share(parts, is_full=is_full)
+        size_bytes = sum(part.inline_bytes for part in parts if part.inline_bytes >= MIN_PART_BYTES)
+        key = (parts[0], shipment)
+        if key not in self._contexts:
+            fingerprint = shipment.fingerprint + parts[0].fingerprint
+            self._remember(key, Context(name, parts[0], self.program, fingerprint, shipment))
+        return self._contexts[key], size_bytes
+
+    def _keep(
+        self, invocation: Invocation, parts: Sequence[Part], series: Series, *, is_full: bool
+    ) -> tuple[Context, int]:
+        """Record what a call of the own lane depends on. Return its context, and the memory that its new parts take."""
+        if self._measure != self.program.state.measure():
+            self._define(name_function(invocation[0]))
+        if self._pool.layout.shared:
+            self._tracker = self._tracker or Tracker(self._pool.layout)
+            with LOCK:
+                self._pool.recorder.observe_files(self._tracker, self._tracker.find_changes(series.key, invocation))
+        size_bytes = 0
+        for part in parts:
+            if part.size_bytes >= MIN_PART_BYTES and not part.is_held:
+                part.is_held = True
+                if is_full and self._copies.add(part):
+                    part.data = None
+                else:
+                    size_bytes += part.size_bytes
+        key = (parts[0],)
+        if key not in self._contexts:
+            fingerprint = self._fingerprint + parts[0].fingerprint
+            self._remember(key, Context(name_function(invocation[0]), parts[0], self.program, fingerprint))
+        return self._contexts[key], size_bytes
+
+    def _remember(self, key: tuple[object, ...], context: Context) -> None:
+        if len(self._contexts) > _MAX_CONTEXTS:  # each holds a function's pickle
+            self._contexts.clear()
+        self._contexts[key] = context
+
+    def _define(self, name: str) -> None:
+        program = self.program
+        state = program.state
+        options = self._pool.options
+        with program.lock:
+            program.digest()
+            self._own.list_layers(program)  # a name that was bound after the fork is sent as it is now
+            self._measure = state.measure()
+        variables = list_variables(options.variables, program.environment)
+        basis = Basis(
+            choice=("the own lane", options.trusts_results, options.job.trusted_only),
+            variables={
+                name: value
+                for name, value in variables.items()
+                if name in options.variables or not is_secret_variable(name, value)
+            },
+            is_fork=self._own.is_fork,
+        )
+        dependencies = list_dependencies(state, self._pool, program.settings, basis)
+        self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
+        self._contexts.clear()
+
+
+def _summarize(invocation: Invocation) -> str | None:
+    """Return the text of a call's arguments, or None if they are plain. Few calls are ever shown, so it is cheap."""
+    return None if are_plain(invocation[1], invocation[2]) else "…"

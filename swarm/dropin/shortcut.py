@@ -1,0 +1,101 @@
+"""The way of very short single calls straight to the own lane's processes.
+
+The standard pools spend so little on a call that the scheduler would be most of its cost. Such calls count as running
+at once, so they need no queue other than that of the processes.
+"""
+
+from __future__ import annotations
+
+import functools
+import pickle
+import threading
+from collections.abc import Callable
+from multiprocessing.reduction import ForkingPickler
+from typing import Any, Final
+
+from swarm.dropin.guest.own import Chunk, Invocation, Reply
+from swarm.dropin.lanes.counts import OWN_WORK
+from swarm.dropin.lanes.own import OwnLane
+from swarm.dropin.scheduler import Scheduler
+
+__all__: list[str] = []
+
+#: The shortcut closes if half of its calls take longer than this, or if the average one takes longer than the next.
+_MAX_WAIT_S: Final = 0.1
+_MAX_CALL_S: Final = 0.005
+_SMOOTHING: Final = 0.1
+
+
+class Shortcut:
+    """A shortcut for one function at a time.
+
+    It has no more than ``max_pending`` calls, because later ones may be long enough to be cancelled or sent to workers.
+    """
+
+    def __init__(self, scheduler: Scheduler, own: OwnLane, max_pending: int) -> None:
+        self._max_pending: Final = max_pending
+        self._scheduler: Final = scheduler
+        self._own: Final = own
+        self._function: object = None
+        self._name = ""
+        self._call_s = 0.0
+        #: Guards the count, and is notified when that has fallen to half of its limit.
+        self._changed: Final = threading.Condition(threading.Lock())
+        self._pending = 0
+
+    def open(self, function: object, name: str) -> None:
+        """Let a function's further calls use the shortcut. They are not worth preparing."""
+        self._function = function
+        self._name = name
+        self._call_s = 0.0
+
+    def close(self) -> None:
+        self._function = None
+
+    def submit(self, invocation: Invocation, finish: Callable[[bool, Any], None]) -> bool:
+        """Start a call, and return True. Otherwise, it must go through the scheduler. This may wait briefly."""
+        if invocation[0] is not self._function or (self._pending >= self._max_pending and not self._wait()):
+            return False
+        try:
+            data = bytes(ForkingPickler.dumps(Chunk([invocation]), pickle.HIGHEST_PROTOCOL))
+        except Exception:  # noqa: BLE001 -- the usual way reports it
+            return False
+        if not self._scheduler.begin_bypass():
+            return False
+        with self._changed:
+            self._pending += 1
+        done = functools.partial(self._finish, finish)
+        try:
+            self._own.run_directly(self._name, data, done)
+        except Exception as exc:  # noqa: BLE001 -- the pool is broken
+            done(exc)
+        return True
+
+    def _wait(self) -> bool:
+        with self._changed:
+            if self._changed.wait_for(lambda: self._pending <= self._max_pending // 2, _MAX_WAIT_S):
+                return True
+        self._give_up()
+        return False
+
+    def _give_up(self) -> None:
+        self.close()
+        self._scheduler.forget_pace(self._name)
+
+    def _finish(self, finish: Callable[[bool, Any], None], reply: Reply | BaseException) -> None:
+        with self._changed:
+            self._pending -= 1
+            if self._pending == self._max_pending // 2:
+                self._changed.notify_all()
+        self._scheduler.end_bypass()
+        if isinstance(reply, BaseException):
+            finish(False, reply)
+            return
+        values, took_s, has_appended = reply
+        OWN_WORK.calls += 1
+        OWN_WORK.took_s += took_s
+        self._own.has_appended |= has_appended
+        self._call_s += _SMOOTHING * (took_s - self._call_s)
+        if self._function is not None and (has_appended or self._call_s > _MAX_CALL_S):
+            self._give_up()
+        finish(True, values[0])

@@ -1,0 +1,32 @@
+"""What all pools know about their processes. ``swarm python`` loads this at every start, so keep its imports fast."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from multiprocessing.context import BaseContext
+from typing import Any, Final
+
+import attrs
+
+__all__: list[str] = []
+
+PROCESSES_VARIABLE: Final = "SWARM_PROCESSES"
+#: Under ``swarm python``, this has the function that returns the proxy for its broker.
+BROKER: Final[list[Callable[[], Any]]] = []
+
+
+@attrs.frozen(kw_only=True)
+class Processes:
+    """The arguments that a pool shares with ``ProcessPoolExecutor``."""
+
+    max_workers: int | None
+    context: BaseContext | None
+    initializer: Callable[..., object] | None
+    initargs: Sequence[Any]
+    max_calls_per_child: int | None = None
+
+
+def close_in_process(pid: int, close: Callable[[], None]) -> None:
+    if pid == os.getpid():
+        close()

@@ -1,0 +1,375 @@
+"""Without a login, calls run in the program's own processes, as they do under ``python``."""
+
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+import venv
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.acceptance.harness import until
+from tests.acceptance.test_drop_ins import SWARM, install_packages
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+METHODS = ["fork", "spawn", "forkserver"]
+
+
+class User:
+    """Someone without a login, whose environment has joblib but not this project."""
+
+    def __init__(self, home, environment):
+        self.home = home
+        self.variables = {"HOME": str(home), "PATH": f"{environment}/bin:/usr/bin:/bin"}
+
+    def start(self, source, *command):
+        write_files(self.home, {"main.py": textwrap.dedent(source)})
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        return subprocess.Popen(
+            [*command, "main.py"], cwd=self.home, env=self.variables, text=True, start_new_session=True, **pipes
+        )
+
+    def run(self, source, *options, command=(SWARM, "python")):
+        with self.start(source, *command, *options) as process:
+            try:
+                output = process.communicate(timeout=TEST_TIMEOUT_S)
+            finally:
+                process.kill()
+        return subprocess.CompletedProcess(command, process.returncode, *output)
+
+    def compare(self, source):
+        expected = self.run(source, command=["python"])
+        done = self.run(source)
+        assert (expected.returncode, bool(expected.stdout)) == (0, True), expected.stderr
+        assert (done.returncode, done.stdout, done.stderr) == (0, expected.stdout, expected.stderr)
+
+
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("environment")
+    venv.create(directory, symlinks=True)
+    install_packages(directory, "cloudpickle", "joblib")
+    return directory
+
+
+@pytest.fixture
+def user(tmp_path, environment):
+    return User(tmp_path, environment)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_processes_are_those_of_the_standard_pools(user, method):
+    user.compare(f"""
+        import concurrent.futures, functools, multiprocessing, os, random
+        MODE = "imported"
+        def start(lock, counter):
+            global COUNTER
+            with lock:
+                counter.value += 1
+            COUNTER = counter
+        def describe(_):
+            return multiprocessing.current_process().name.partition("-")[0], MODE, os.getppid() != 1
+        def draw(generator, _):
+            return generator.randrange(1000)
+        class Counting:
+            count = 0
+            def __call__(self, _):
+                self.count += 1
+                return self.count
+        if __name__ == "__main__":
+            MODE = "changed"
+            context = multiprocessing.get_context("{method}")
+            counter = context.Value("i")
+            with context.Pool(2, start, (context.Lock(), counter)) as pool:
+                print(set(pool.map(describe, range(8))), pool.map(Counting(), range(20)))
+                print(pool.map(functools.partial(draw, random.Random(1)), range(20)))
+                pool.close()
+                pool.join()
+            print(counter.value)
+            with context.Pool(1, maxtasksperchild=1) as pool:
+                print(len({{pool.apply(os.getpid) for _ in range(3)}}))
+            with concurrent.futures.ProcessPoolExecutor(2, context) as executor, context.Manager() as manager:
+                print(set(executor.map(describe, range(8))))
+                queue = manager.Queue()
+                executor.submit(queue.put, "through a manager").result()
+                print(queue.get())
+        """)
+    assert not (user.home / ".local/share").exists()  # no local swarm has started
+
+
+def test_short_and_large_calls_give_the_same_values(user):
+    user.compare("""
+        import concurrent.futures, joblib, math, multiprocessing, operator
+        if __name__ == "__main__":
+            with multiprocessing.Pool() as pool:
+                print(pool.map(abs, range(-100_000, 0)) == list(range(100_000, 0, -1)))
+                print(list(pool.imap(str, range(5000))) == list(map(str, range(5000))))
+                print(sum(pool.starmap(operator.mul, [(n, n) for n in range(50_000)])))
+                print(pool.map(len, [bytes([n]) * 3_000_000 for n in range(60)]), len(pool.apply(bytes, [10**7])))
+            with concurrent.futures.ProcessPoolExecutor() as executor:
+                print(sum(executor.map(pow, range(3000), [2] * 3000)))
+                print(sum(executor.map(abs, range(9999), chunksize=70)))
+            print(sum(joblib.Parallel(2)(joblib.delayed(math.sqrt)(n * n) for n in range(30_000))))
+        """)
+
+
+def test_errors_are_those_of_the_standard_pools(user):
+    user.compare("""
+        import concurrent.futures, joblib, multiprocessing, threading
+        def invert(number):
+            return 1 / number
+        def report(function, *args):
+            try:
+                function(*args)
+            except BaseException as error:
+                print(type(error).__name__, type(error.__cause__).__name__, "in invert" in str(error.__cause__))
+        if __name__ == "__main__":
+            with multiprocessing.Pool() as pool, concurrent.futures.ProcessPoolExecutor() as executor:
+                report(pool.map, invert, range(-30_000, 30_000))
+                report(pool.starmap, invert, [1])
+                report(list, executor.map(invert, range(-9, 9), chunksize=4))
+                report(pool.apply, open, ["main.py", "w+x"])
+                report(executor.submit(exit, 3).result)
+            report(joblib.Parallel(2), map(joblib.delayed(invert), range(-9, 9)))
+            print(joblib.Parallel(2)(map(joblib.delayed(invert), [1, 2])))
+        """)
+
+
+@pytest.mark.parametrize("method", METHODS)
+@pytest.mark.parametrize("guard", ["if __name__ == '__main__':", "if True:"], ids=["guarded", "unguarded"])
+def test_what_only_the_drop_ins_accept_still_runs(user, method, guard):
+    done = user.run(f"""
+        import concurrent.futures, dataclasses, multiprocessing
+        def start():
+            global STARTED
+            STARTED = 100
+        def scale(number):
+            return number * FACTOR + STARTED
+        {guard}
+            context = multiprocessing.get_context("{method}")
+            pool = context.Pool(2, start)
+            FACTOR = 3
+            @dataclasses.dataclass
+            class Point:
+                x: int
+            def make(step):
+                return lambda number: Point(scale(number) + step + STARTED)
+            print(pool.map(scale, [1]), pool.map(make(1), range(3000))[2] == Point(207), pool.apply(make, [0]) != 0)
+            with concurrent.futures.ProcessPoolExecutor(2, context, lambda: start()) as executor:
+                print(executor.submit(scale, 2).result())
+        """)
+    assert (done.stdout, done.stderr) == ("[103] True True\n106\n", "")
+
+
+def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(user):
+    done = user.run("""
+        import joblib, sqlite3, threading
+        LOCK = threading.Lock()
+        DATABASE = sqlite3.connect(":memory:")
+        def query(number):
+            with LOCK:
+                return DATABASE.execute("SELECT ?", [number]).fetchone()[0]
+        def start():
+            global STARTED
+            STARTED = 5
+        if __name__ == "__main__":
+            print(joblib.Parallel(2)(map(joblib.delayed(query), range(3))))
+            print(joblib.Parallel(2, initializer=start)([joblib.delayed(lambda: STARTED)()]))
+        """)
+    assert (done.stdout, done.stderr) == ("[0, 1, 2]\n[5]\n", "")
+
+
+def test_a_crash_fails_only_its_own_call_and_an_initializer_fails_all(user):
+    done = user.run("""
+        import concurrent.futures, multiprocessing, os
+        from concurrent.futures.process import BrokenProcessPool
+        def f(number):
+            return os.kill(os.getpid(), 9) if number == 3 else number
+        with concurrent.futures.ProcessPoolExecutor(2) as executor:
+            errors = [executor.submit(f, number) for number in range(8)]
+            print([isinstance(future.exception(), BrokenProcessPool) for future in errors], errors[3].exception())
+        try:
+            multiprocessing.Pool(2, int, ["a"]).apply(int)
+        except BrokenProcessPool as error:
+            print(error)
+        """)
+    assert done.stdout.splitlines() == [
+        f"{[number == 3 for number in range(8)]} main.f() failed with crashed: its process was killed by signal 9",
+        "a process of the pool has ended while it started, or in its initializer",
+    ]
+
+
+def test_calls_that_wait_for_each_other_run_together(user):
+    user.compare("""
+        import multiprocessing
+        BARRIER = multiprocessing.Barrier(5)
+        def meet(waits):
+            return BARRIER.wait(60) if waits else 0
+        with multiprocessing.Pool(5) as pool:
+            print(sum(pool.imap(meet, [False] * 2000 + [True] * 5)))
+        """)
+
+
+def test_waiting_futures_can_be_cancelled(user):
+    user.compare("""
+        import concurrent.futures, time
+        with concurrent.futures.ProcessPoolExecutor(1) as executor:
+            futures = [executor.submit(time.sleep, 0.3) for _ in range(30)]
+            executor.shutdown(cancel_futures=True)
+        print(futures[-1].cancelled(), sum(not future.cancelled() for future in futures) <= 3)
+        """)
+
+
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_a_program_that_is_stopped_leaves_no_process(user, ending):
+    source = """
+        import multiprocessing, signal, time
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        def nap(number):
+            print(number, flush=True)
+            time.sleep(0.1)
+        with multiprocessing.Pool(2) as pool:
+            pool.map(nap, range(10_000))
+        """
+    with user.start(source, SWARM, "python") as process:
+        process.stdout.readline()
+        children = psutil.Process(process.pid).children()
+        if ending == signal.SIGINT:
+            os.killpg(process.pid, ending)  # as a terminal does
+        else:
+            process.kill()
+        assert process.wait(TEST_TIMEOUT_S) == -ending
+        until(lambda: all(not one.is_running() or one.status() == "zombie" for one in children), "the processes to end")
+
+
+RESUMED = """
+import dataclasses, joblib, multiprocessing, os, pathlib
+@dataclasses.dataclass
+class Mark:
+    text: str
+def work(number):
+    if number == 5 and pathlib.Path("input5").read_text() == "broken":
+        raise ValueError
+    print("called", number, flush=True)
+    with open("log", "a") as log:
+        print(number, file=log)
+    return Mark(os.urandom(4).hex())
+def report(marks):
+    print("marks", *(mark.text for mark in marks if type(mark) is Mark))
+if __name__ == "__main__":
+    for numbers in (range(4), range(4, 6)):
+        report({})
+"""
+
+
+@pytest.mark.parametrize(
+    "mapping",
+    [
+        "multiprocessing.Pool(2).map(work, numbers)",
+        "multiprocessing.get_context('spawn').Pool(1).imap(work, numbers)",
+        "joblib.Parallel(2)(joblib.delayed(work)(number) for number in numbers if number != 4)",
+    ],
+    ids=["fork", "spawn", "loky"],
+)
+def test_a_run_without_the_option_can_be_resumed(user, mapping):
+    write_files(user.home, {"input5": "broken"})
+    first = user.run(RESUMED.format(mapping))
+    assert "ValueError" in first.stderr
+    write_files(user.home, {"input5": "repaired"})
+    second = user.run(RESUMED.format(mapping), "--resume")
+    marks = [line for line in second.stdout.splitlines() if line.startswith("marks")]
+    assert marks[0] in first.stdout.splitlines(), second.stderr
+    assert len(marks[0].split()) == 5
+    assert all(second.stdout.count(f"called {number}") == 1 for number in (0, 1, 2, 3, 5))
+    assert [(user.home / "log").read_text().split().count(number) for number in "01235"] == [1] * 5
+
+
+def test_resuming_compares_the_globals_that_the_forks_had(user):
+    source = """
+        import multiprocessing
+        SETTINGS = {{"factor": {}}}
+        def scale(number):
+            return number * SETTINGS["factor"]
+        pool = multiprocessing.Pool(2)
+        SETTINGS["factor"] = 5
+        print(pool.map(scale, [1, 2]))
+        """
+    runs = [user.run(source.format(factor), "--resume") for factor in (1, 2, 2)]
+    assert [(done.stdout, "Reused" in done.stderr) for done in runs] == [
+        ("[1, 2]\n", False),
+        ("[2, 4]\n", False),
+        ("[2, 4]\n", True),
+    ]
+
+
+def test_late_lambdas_and_classes_work_among_short_calls(user):
+    done = user.run("""
+        import multiprocessing
+        def apply(function):
+            return function(-1)
+        pool = multiprocessing.Pool(2)
+        print(sum(pool.map(apply, [abs] * 100_000)), sum(pool.map(apply, [abs] * 20_000 + [lambda n: n])))
+        class Late:
+            def __call__(self, number):
+                return 2
+        print(sum(pool.map(apply, [abs] * 20_000 + [Late()])))
+        """)
+    assert (done.stdout, done.stderr) == ("100000 19999\n20002\n", "")
+
+
+def test_a_thread_may_use_a_pool_after_the_main_thread_has_returned(user):
+    user.compare("""
+        import multiprocessing, threading, time
+        pool = multiprocessing.Pool(2)
+        threading.Thread(target=lambda: print(pool.map(time.sleep, [0.2] * 4))).start()
+        """)
+
+
+def test_a_pickling_error_within_a_call_does_not_repeat_it(user):
+    user.compare("""
+        import joblib, pickle
+        def fail():
+            print("called", flush=True)
+            raise pickle.PicklingError("Could not pickle the task to send it to the workers.")
+        try:
+            joblib.Parallel(2)([joblib.delayed(fail)()])
+        except pickle.PicklingError as error:
+            print(error)
+        """)
+
+
+def test_a_program_may_terminate_the_processes_of_its_pools(user):
+    user.compare("""
+        import concurrent.futures, multiprocessing, time
+        with concurrent.futures.ProcessPoolExecutor(2) as executor:
+            futures = [executor.submit(time.sleep, 600) for _ in range(9)]
+            concurrent.futures.wait(futures, 0.5)
+            for process in list(executor._processes.values()):
+                process.terminate()
+        print({isinstance(future.exception(), concurrent.futures.BrokenExecutor) for future in futures})
+        pool = multiprocessing.Pool(2)
+        print([process.is_alive() for process in pool._pool])
+        """)
+
+
+def test_a_tiny_program_loads_nothing_that_only_workers_need(user):
+    done = user.run("""
+        import multiprocessing, sys
+        multiprocessing.Pool().map(abs, range(10))
+        print([name for name in sys.modules if name.startswith(("swarm.code", "swarm.wire", "swarm.pool.dispatcher"))])
+        """)
+    assert done.stdout == "[]\n", done.stderr
+
+
+def test_large_arrays_are_mapped_as_by_loky(tmp_path):
+    user = User(tmp_path, Path(sys.executable).parents[1])
+    user.compare("""
+        import joblib, numpy, os
+        def describe(array):
+            return type(array).__name__, array.flags.writeable, float(array.sum()), os.environ["OMP_NUM_THREADS"]
+        print(joblib.Parallel(2)(joblib.delayed(describe)(numpy.ones(size)) for size in (10, 10**6, 3 * 10**7)))
+        """)

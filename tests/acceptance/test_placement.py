@@ -1,0 +1,289 @@
+"""This machine and workers share a program's calls, and what workers cannot serve runs here."""
+
+import os
+import random
+import re
+import shutil
+import socket
+import time
+
+import psutil
+import pytest
+
+from tests.acceptance.harness import Scene, until
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+from tests.terminal import Terminal
+
+pytestmark = pytest.mark.xdist_group("placement")  # so that the swarm is started only once
+
+HERE = socket.gethostname()
+SEEDS = range(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
+START = "import concurrent.futures, multiprocessing, os, pathlib, socket, sys, time\n"
+#: It maps until a worker has helped.
+UNTIL_HELPED = f"""{START}
+def nap(number):
+    time.sleep(0.2)
+    return number, socket.gethostname()
+def check(pool):
+    numbers, hosts = zip(*pool.map(nap, range(24)))
+    assert numbers == tuple(range(24))
+    return set(hosts)
+pool = multiprocessing.Pool(2)
+while len(check(pool)) < 2:
+    print("alone", flush=True)
+print("helped", flush=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("placement")) as scene:
+        caller = Caller(Lab(scene))
+        write_files(caller.home, {"data/factor": "3"})
+        yield caller
+
+
+def run(caller, source, *options):
+    done = caller.run(SWARM, "python", *options, "-c", START + source)
+    assert done.returncode == 0, done.stderr
+    return done.stdout, " ".join(done.stderr.split())
+
+
+def take_results(caller):
+    directory = caller.home / "results"
+    files = {path.name: sorted(path.read_text().splitlines()) for path in directory.glob("[!.]*")}
+    shutil.rmtree(directory)
+    return files
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
+    """A worker is killed while it has calls, which are taken back. Then the program is killed, and resumed."""
+    generator = random.Random(seed)
+    expected = caller.run("python", "both_lanes.py", str(seed), "0", SCALE="0")
+    files = take_results(caller)
+    doomed = caller.lab.start_worker(f"doomed{seed}", "--accept-code")
+    command = (SWARM, "python", "--with-local", "--read", "data", "--files", "results")
+    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)))
+    output = "".join(first.stdout.readline() for _ in range(generator.randrange(20, 45)))
+    doomed.kill()
+    children = psutil.Process(first.pid).children()
+    first.wait(TEST_TIMEOUT_S)
+    # They finish the calls that they have. Those of loky would then wait for five minutes, as under python.
+    for child in psutil.wait_procs(children, timeout=4)[1]:
+        child.kill()
+    output += first.stdout.read()
+    lines = [line for line in output.splitlines() if line.startswith(("produced", "consumed"))]
+    assert len(lines) == len(set(lines))
+
+    if seed % 2:  # a run is resumed where it ran
+        command = tuple(word for word in command if word != "--with-local")
+    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0")
+    assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
+    assert take_results(caller) == files, done.stderr
+    assert "Reused the results of" in done.stderr
+    assert "on workers: 0" not in done.stderr, first.stderr.read()
+
+
+def test_a_tiny_program_opens_no_job(caller):
+    jobs = len(list(caller.client.jobs()))
+    assert run(caller, "print(multiprocessing.Pool().map(abs, [-1, -2]))", "--with-local") == ("[1, 2]\n", "")
+    assert len(list(caller.client.jobs())) == jobs
+
+
+def test_the_root_may_stop_before_or_during_a_run(caller):
+    source = UNTIL_HELPED + "input()\nprint(check(pool), check(multiprocessing.Pool(2)))"
+    during = caller.start(SWARM, "python", "--with-local", "-c", source)
+    until(lambda: during.stdout.readline() == "helped\n", "a worker to help")
+    during.stdin.write("\n")
+    during.stdin.flush()
+    until(lambda: list(caller.client.tasks(status="active")), "a worker to have a call")
+    caller.lab.root.kill()
+    try:
+        output, messages = during.communicate(timeout=TEST_TIMEOUT_S)
+        assert (during.returncode, output.endswith(f" { ({HERE}) }\n")) == (0, True), messages
+        source = "print(sum(multiprocessing.Pool(2).map(lambda n: time.sleep(0.2) or n, range(30))))"
+        before = caller.run(SWARM, "python", "-c", START + source, SWARM_WITH_LOCAL="1")
+        assert (before.returncode, before.stdout) == (0, "435\n"), before.stderr
+    finally:
+        caller.lab.root.start()
+        until(lambda: caller.client.kind_support("fn.code").workers, "the worker to return")
+
+
+def test_a_worker_may_join_later_and_one_with_the_network_repeats_nothing(caller):
+    """Its calls send to a server, so a call that was taken back would show twice."""
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        source = f"""{UNTIL_HELPED}
+def send(number):
+    socket.socket(type=socket.SOCK_DGRAM).sendto(b"%d" % number, {server.getsockname()})
+    time.sleep(0.1 if socket.gethostname() == {HERE!r} else 2)
+pool.map(send, range(40))
+"""
+        process = caller.start(SWARM, "python", "--with-local", "-c", source, SWARM_KEY=caller.lab.keys["carol"])
+        assert process.stdout.readline() == "alone\n"
+        worker = caller.lab.start_worker("online", "--accept-code-from", "carol", "--grant", "network")
+        _, messages = process.communicate(timeout=TEST_TIMEOUT_S)
+        time.sleep(1)
+        worker.process.stop()
+        assert (process.returncode, "is online yet" in messages) == (0, True), messages
+        server.setblocking(False)
+        received = [int(server.recv(9)) for _ in range(40)]
+        with pytest.raises(BlockingIOError):
+            server.recv(9)
+    assert sorted(received) == list(range(40))
+
+
+def test_the_summary_counts_both_lanes(caller, monkeypatch):
+    monkeypatch.chdir(caller.home)
+    with Terminal([str(SWARM), "python", "--with-local", "-c", UNTIL_HELPED], caller.build_environment()) as terminal:
+        assert terminal.wait() == 0
+    text = terminal.output.replace("\x1b8", "")
+    here, elsewhere = re.search(r"(\d+) calls ran here, and (\d+) on 1 other machine.", text).groups()
+    assert int(here) + int(elsewhere) == 24 * (1 + terminal.output.count("alone"))
+
+
+@pytest.mark.parametrize(
+    ("method", "before", "after"),
+    [
+        pytest.param("fork", "", "LIMITS[0] = 2", id="global"),
+        pytest.param("fork", "", "arguments[0] = 2", id="initializer"),
+        pytest.param("spawn", "LIMITS.insert(0, 2)", "", id="main block"),
+    ],
+)
+def test_a_value_that_the_own_lane_does_not_have_keeps_the_calls_here(caller, method, before, after):
+    source = f"""{START}
+LIMITS = [1]
+def start(arguments):
+    global FACTOR
+    FACTOR = arguments[0]
+def read(_):
+    time.sleep(0.1)
+    return LIMITS[0] * FACTOR
+def main():
+    arguments = [1]
+    {before}
+    pool = multiprocessing.get_context("{method}").Pool(2, start, [arguments])
+    pool.apply(int)
+    {after}
+    print(set(pool.map(read, range(160))))
+if __name__ == "__main__":
+    main()
+"""
+    write_files(caller.home, {"changing.py": source})
+    done = caller.run(SWARM, "python", "--with-local", "changing.py")
+    assert (done.stdout, "read() runs on this machine, because" in done.stderr) == ("{1}\n", True), done.stderr
+
+
+def test_calls_that_update_one_database_lose_no_update(caller):
+    source = """
+import sqlite3
+def add(_):
+    database = sqlite3.connect("results/db", timeout=60)
+    time.sleep(0.2)
+    with database:
+        database.execute("UPDATE counts SET n = n + 1")
+os.mkdir("results")
+sqlite3.connect("results/db").execute("CREATE TABLE counts AS SELECT 0 AS n")
+multiprocessing.Pool(2).map(add, range(80))
+print(*sqlite3.connect("results/db").execute("SELECT n FROM counts"))
+"""
+    output, _ = run(caller, source, "--with-local", "--files", "results")
+    shutil.rmtree(caller.home / "results")
+    assert output == "(80,)\n"
+
+
+#: The statements of a call that a worker cannot serve, and what the pool must say.
+GAPS = {
+    "result": ("import random; return random.Random(1)", "--trust-results"),
+    "file": ("return os.path.exists('state.py') or 'a default'", "add --read state.py"),
+    "file in C": ("import posix; return posix.stat('data/factor').st_size", "--read data"),
+    "command": ("return __import__('subprocess').getoutput('cat data/factor 2>/dev/null')", "--read data"),
+    "database": ("import sqlite3; return bool(sqlite3.connect('file:data/factor?mode=ro', uri=True))", "--read data"),
+    "temporary": ("import tempfile; return tempfile.mkdtemp()", "--env TMPDIR"),
+    "variable": ("return os.environ.get('LAB_MODE', 'a default')", "--env NAME"),
+    "module": ("return __import__('importlib.util').util.find_spec('sett' + 'ings') is None", "modules that were not"),
+    "output": ("return pathlib.Path('output').write_text('text')", "add --files output"),
+    "read-only": ("return pathlib.Path('shared/new').write_text('text')", "--files instead of --read"),
+    "network": ("return socket.socket().connect_ex(('127.0.0.1', int(sys.argv[1])))", "--grant network"),
+}
+
+
+@pytest.mark.parametrize("gap", GAPS)
+def test_what_workers_cannot_serve_runs_here_once(caller, gap):
+    statements, advice = GAPS[gap]
+    source = f"""{START}
+def unserved():
+    {statements}
+def f(number):
+    print("called", number, flush=True)
+    print(number, file=open("results/log", "a"))
+    value = unserved() if number == 2 else 0
+    return value, socket.gethostname()
+os.makedirs("results", exist_ok=True)
+with multiprocessing.Pool() as pool:
+    values, hosts = zip(*[pool.apply(f, [number]) for number in range(4)])
+show = {{"result": lambda: values[2].random(), "temporary": lambda: os.rmdir(values[2])}}.get({gap!r}, lambda: values)
+print(show(), open("results/log").read().split())
+print(*hosts, file=sys.stderr)
+"""
+    write_files(caller.home, {"gap.py": source, "shared/old": ""})
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        arguments = ("gap.py", str(server.getsockname()[1]))
+        expected = caller.run("python", *arguments, LAB_MODE="fast")
+        for path in ("results/log", "output", "shared/new"):
+            (caller.home / path).unlink(missing_ok=True)
+        done = caller.run(SWARM, "python", "--files", "results", "--read", "shared", *arguments, LAB_MODE="fast")
+    shutil.rmtree(caller.home / "results")
+    assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
+    assert done.stderr.endswith(f"sandbox sandbox {HERE} sandbox\n"), done.stderr
+    assert (done.stderr.count("runs on this machine"), advice in " ".join(done.stderr.split())) == (1, True), (
+        done.stderr
+    )
+    assert (caller.home / "output").exists() == (gap == "output")
+    assert (caller.home / "shared/new").exists() == (gap == "read-only")
+
+
+def test_workers_stop_getting_a_function_that_they_fail_three_times(caller):
+    source = """
+import random
+with multiprocessing.Pool() as pool:
+    print(sum(pool.apply(random.Random, [n]).random() == random.Random(n).random() for n in range(10)))
+    print(pool.apply(socket.gethostname))
+"""
+    output, messages = run(caller, source)
+    assert (output, "All further calls of random.Random() run on this machine." in messages) == ("10\nsandbox\n", True)
+    tasks = caller.client.tasks(job=next(iter(caller.client.jobs())).id)
+    assert [task.spec["function"] for task in tasks].count("random.Random") == 3
+
+
+def test_a_package_that_workers_cannot_get_and_large_arguments_stay_here(caller):
+    site = next(caller.home.glob("venv/lib/*/site-packages"))
+    metadata = "Name: unpublished\nVersion: 1.0\n"
+    files = {"unpublished.py": "def count(data): return len(data)", "unpublished-1.0.dist-info/METADATA": metadata}
+    files |= {
+        "unpublished-1.0.dist-info/RECORD": "unpublished.py,,\n_unpublished.so,,",
+        "unpublished-1.0.dist-info/INSTALLER": "pip",
+    }
+    write_files(
+        site, files | {"_unpublished.so": "", "unpublished-1.0.dist-info/WHEEL": "Tag: cp311-cp311-linux_x86_64"}
+    )
+    source = """
+import unpublished
+pool = multiprocessing.Pool(2)
+results = [pool.apply_async(unpublished.count, [bytes(size)]) for size in (3_000_000, 4_000_000)]
+pool.close()
+print([result.get() for result in results])
+"""
+    output, messages = run(caller, source)
+    assert (output, "runs on this machine" in messages) == ("[3000000, 4000000]\n", True), messages
+
+
+def test_no_local_and_labels_keep_calls_on_workers(caller):
+    source = "print(multiprocessing.Pool().apply(lambda: (os.path.exists('state.py'), socket.gethostname())))"
+    for options in (["--no-local"], ["--with-local", "--label", "sandbox:files"]):
+        output, messages = run(caller, source, *options)
+        assert (output, "--read state.py" in messages) == ("(False, 'sandbox')\n", True)

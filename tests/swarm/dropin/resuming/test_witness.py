@@ -1,0 +1,156 @@
+"""What a witness records. It changes its process for good, so each test starts one."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from swarm.dropin.resuming.local_tasks import LocalTasks
+from swarm.dropin.resuming.records import Opened, Witnessed, read_records
+
+PROGRAM = """
+import bz2, functools, io, os, pathlib, pickle, shutil, subprocess, sys, tempfile, tokenize, traceback
+from os import stat
+from swarm.dropin.guest.witness import Witness
+{before}
+witness = Witness(os.path.abspath(b"journal"), 0, {is_resumed})
+"""
+TASK = """
+with witness.watch_task(("job", {number})), witness.watch_call(0, ()):
+    {call}
+"""
+SLOW = "for number in range(200_000): os.access(f'missing{number % 1000}', os.F_OK)"
+
+
+@pytest.fixture
+def record(tmp_path):
+    def run(*calls, before="", is_resumed=True):
+        (tmp_path / "folder").mkdir()
+        for name in ("journal", "data", "helper.py", "folder/data"):
+            (tmp_path / name).touch()
+        tasks = (TASK.format(number=number, call=call) for number, call in enumerate(calls))
+        (tmp_path / "main.py").write_text(PROGRAM.format(before=before, is_resumed=is_resumed) + "".join(tasks))
+        done = subprocess.run([sys.executable, "main.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        with (tmp_path / "journal").open("rb") as file:
+            return list(read_records(file))
+
+    return run
+
+
+def list_read(task, directory):
+    return [(one.kind, os.fsdecode(one.name).removeprefix(f"{directory}/")) for one in task.read]
+
+
+@pytest.mark.parametrize(
+    ("call", "kind", "name"),
+    [
+        ("open('data')", "file", "data"),
+        ("io.open(file=b'data', mode='rb')", "file", "data"),
+        ("io.FileIO('data')", "file", "data"),
+        ("os.open('data', os.O_RDONLY)", "file", "data"),
+        ("pathlib.Path('data').read_text()", "file", "data"),
+        ("bz2.open('data')", "file", "data"),
+        ("tokenize.open('data')", "file", "data"),
+        ("stat('data')", "file", "data"),
+        ("os.lstat('data')", "file", "data"),
+        ("os.access('missing', os.F_OK)", "file", "missing"),
+        ("os.path.exists('missing')", "file", "missing"),
+        ("open('data'); os.chdir('folder'); open('data')", "file", "folder/data"),
+        ("import helper", "file", "helper.py"),
+        ("import sqlite3; sqlite3.connect('data')", "file", "data"),
+        ("os.system('cat data')", "file", "data"),
+        ("subprocess.run(['cat', 'data'], cwd='folder')", "file", "folder/data"),
+        ("os.listdir('folder')", "directory", "folder"),
+        ("list(os.walk('folder'))", "directory", "folder"),
+        ("list(os.walk('folder')); list(os.scandir('folder'))", "file", "folder/data"),
+        ("pickle.loads(b'cposix\\nlistdir\\n.')('folder')", "directory", "folder"),
+        ("os.getenv('COLOUR')", "variable", "COLOUR"),
+    ],
+)
+def test_reads_are_recorded(record, tmp_path, call, kind, name):
+    assert (kind, name) in list_read(record(call)[-1], tmp_path)
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        "read = open",
+        "from numpy import loadtxt as read",
+        "from io import FileIO as read",
+        "def read(path, opener=open): opener(path)",
+        "read = functools.partial(open, mode='rb')",
+        "OPENERS = {'': open}; read = lambda path: OPENERS[''](path)",
+        "class Reader: opener = open\nread = lambda path: Reader().opener(path)",
+    ],
+)
+def test_functions_that_the_program_already_holds_are_observed(record, tmp_path, before):
+    assert ("file", "data") in list_read(record("read('data')", before=before)[-1], tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("call", "written"),
+    [
+        ("open('new', 'w')", {"new": False}),
+        ("open('data', 'r+')", {"data": False}),
+        ("open('data', 'a')", {"data": True}),
+        ("io.FileIO('data', 'a')", {"data": True}),
+        ("os.open('data', os.O_WRONLY | os.O_APPEND)", {"data": True}),
+        ("os.symlink('data', 'link'); open('link', 'w')", {"data": False}),
+        ("os.symlink('folder', 'link'); open('link/new', 'x')", {"folder/new": False}),
+        ("os.mkdir('new')", {"new": False}),
+        ("os.remove('data')", {"data": False}),
+        ("pathlib.Path('data').unlink()", {"data": False}),
+        ("os.rename('data', 'new')", {"data": False, "new": False}),
+        ("os.replace('data', 'new')", {"data": False, "new": False}),
+        ("shutil.copyfile('data', 'new')", {"new": False}),
+        ("import sqlite3; sqlite3.connect('new')", {"new": False}),
+        ("os.system('echo > new')", {"new": False}),
+        ("subprocess.run('echo >> new', shell=True)", {"new": True}),
+    ],
+)
+def test_writes_are_recorded(record, tmp_path, call, written):
+    *opened, task = record(call)
+    expected = {bytes(tmp_path / name): is_appended for name, is_appended in written.items()}
+    assert {one.path: one.is_appended for one in opened} == expected
+    assert task.written.keys() == expected.keys()
+
+
+def test_each_task_checks_a_file_again(record):
+    read = "open('data'); open('data')"
+    records = record(read, read, "pathlib.Path('data').write_text('new')", read)
+    assert [len(one.read) for one in records if isinstance(one, Witnessed)] == [1, 0, 0, 1]
+
+
+def test_a_temporary_directory_is_not_an_input(record):
+    assert record("os.listdir(tempfile.mkdtemp(dir='.'))")[-1].read == []
+
+
+def test_calls_do_not_notice_the_wrappers(record):
+    record(
+        "assert os.stat in os.supports_fd and os.open in os.supports_dir_fd",
+        "assert all(pickle.loads(pickle.dumps(one)) is one for one in (open, os.open, os.listdir, len))",
+        "assert pickle.loads(pickle.dumps(open.__wrapped__)) is open",
+        "assert isinstance(open('data', 'rb', 0), io.FileIO) and not hasattr(io, 'missing')",
+        "try: open('missing')\n    except OSError as exc: assert len(traceback.extract_tb(exc.__traceback__)) == 1",
+    )
+
+
+def test_a_call_may_close_the_journal(record, tmp_path):
+    records = record("pass", "os.closerange(3, 100); file = open('data', 'r+')", "file.close()")
+    assert (tmp_path / "data").read_bytes() == b""
+    assert records[-1].task == ("job", 2)
+
+
+def test_recording_stops_when_it_takes_too_long(record, tmp_path):
+    later = "open('log', 'a'); open('new', 'w'); print(1); assert type(os.stat) is type(stat) is type(len)"
+    records = record("pass", SLOW, later, is_resumed=False)
+    tasks = LocalTasks(records, 0)
+    assert [tasks.is_complete(("job", number)) for number in range(3)] == [True, False, False]
+    assert "use --resume from the first run" in tasks.explain_gap(("job", 2))
+    assert [one for one in records if isinstance(one, Opened)] == [Opened(("job", 2), bytes(tmp_path / "log"), True)]
+
+
+def test_a_resumed_run_records_everything(record):
+    assert LocalTasks(record(SLOW.replace("200_000", "30_000")), 0).is_complete(("job", 0))
