@@ -204,7 +204,8 @@ class Scheduler:
     def run_clock(self) -> None:
         """Do what is due without a job, until the lanes have closed."""
         while not self._ended.wait(_SHARING_TICK_S if self._is_sharing else 1.0):
-            self.on_tick()
+            with contain_callback_errors():  # it may read the program's input
+                self.on_tick()
             self._advance()
         self.on_idle()  # a pool that was never closed still has its globals
 

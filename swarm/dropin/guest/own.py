@@ -166,7 +166,7 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
     pickle_values = functools.partial(_pickle_values, is_pool=setup.is_pool)
     count = 0
     with contextlib.suppress(EOFError, ConnectionError, KeyboardInterrupt):
-        if not link.recv_bytes():
+        if not _wait_until_needed(link):
             return
         _initialize(setup)
         while count != setup.max_tasks and not _is_orphan():
@@ -190,6 +190,12 @@ def run(task: Task) -> Reply:
     except pickle.PicklingError as exc:
         vars(exc)[FROM_CALL] = True
         raise
+
+
+def _wait_until_needed(link: Connection) -> bool:
+    while True:
+        with contextlib.suppress(KeyboardInterrupt):  # the program may catch it, and need this process later
+            return bool(link.recv_bytes())
 
 
 def _initialize(setup: Setup) -> None:
