@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import logging
 import multiprocessing
 import multiprocessing.pool
 import os
@@ -28,6 +27,7 @@ from swarm.dropin.guest.own import Chunk
 from swarm.dropin.lanes.calls import ChunkReceiver, Receiver, Series
 from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
+from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
 
 __all__: list[str] = []
@@ -218,8 +218,8 @@ class Pool(multiprocessing.pool.Pool):
             with self._delivering:
                 if self._state != TERMINATE and key in self._cache:
                     self._cache[key]._set(index, (is_success, value))
-        except BaseException:  # the other calls of its group must still finish
-            logging.getLogger("swarm.pool").exception("A callback of the pool failed.")
+        except BaseException:  # noqa: BLE001 -- the other calls of its group must still finish
+            POOL_LOG.exception("A callback of the pool failed.")
             result = self._cache.pop(key, None)
             if isinstance(result, _standard.ApplyResult):  # it has its value, but is ready only after its callback
                 result._event.set()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import inspect
 import itertools
-import logging
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -20,6 +19,7 @@ from swarm.errors import ConfigurationError, UnsupportedValue
 from swarm.functions.definitions import Definition, define_plain, get_definition, get_globals
 from swarm.model import TaskId
 from swarm.pool.futures import CallFuture
+from swarm.pool.log import POOL_LOG
 from swarm.pool.routes import Route
 from swarm.wire import MAX_TASK_BYTES
 
@@ -29,8 +29,6 @@ __all__: list[str] = []
 MAX_INLINE_INITARGS_BYTES: Final = 256
 #: The most that a task takes beside its arguments and files.
 _TASK_OVERHEAD_BYTES: Final = 2048
-
-_log = logging.getLogger("swarm.pool")
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -145,7 +143,9 @@ class CallBuilder:
     def _report_unread(self, error: BaseException) -> None:
         if not self._has_reported_unread:
             self._has_reported_unread = True
-            _log.warning("A call failed, and its result was never read: %s. Other calls may have failed too.", error)
+            POOL_LOG.warning(
+                "A call failed, and its result was never read: %s. Other calls may have failed too.", error
+            )
 
 
 def _define(function: Callable[..., Any]) -> Definition:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import pickle
 import sys
@@ -29,6 +28,7 @@ from swarm.model import JobId, TaskId
 from swarm.net.backoff import backoff
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.futures import CallFuture, assign_id, fail, mark_running
+from swarm.pool.log import POOL_LOG
 from swarm.pool.routes import Route
 from swarm.pool.sent_code import SentRoute
 from swarm.pool.swarms import SharedSwarm
@@ -46,8 +46,6 @@ MAX_POLL_INTERVAL_S: Final = 1.0
 #: The results of an attached job beyond this size wait in a temporary file.
 MAX_ATTACHED_BYTES: Final = 128_000_000
 _IMMUTABLE_TYPES: Final = (bytes, str, int, float)
-
-_log = logging.getLogger("swarm.pool")
 
 
 class _Spool:
@@ -245,7 +243,7 @@ def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -
 def _warn_if_partial(job: JobView, calls: int) -> None:
     if job.is_open or job.is_interrupted:
         state = "is still running or was killed" if job.is_open else "was interrupted"
-        _log.warning("Job %s may be incomplete: its program %s. Calls submitted: %d.", job.id, state, calls)
+        POOL_LOG.warning("Job %s may be incomplete: its program %s. Calls submitted: %d.", job.id, state, calls)
 
 
 def _bind(future: F, task: TaskId) -> F:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Mapping
@@ -14,13 +13,12 @@ from swarm.api.profile import read_profile, roots_path
 from swarm.client import Client
 from swarm.local import LocalClient, LocalSettings, open_local
 from swarm.local import describe_large_directory as describe_large_directory  # noqa: PLC0414
+from swarm.pool.log import POOL_LOG
 
 __all__: list[str] = []
 
 #: The time between warnings while the root is unavailable.
 WARNING_INTERVAL_S: Final = 300.0
-
-_log = logging.getLogger("swarm.pool")
 
 
 def open_local_client(environment: Mapping[str, str], processes: int = 0, labels: tuple[str, ...] = ()) -> LocalClient:
@@ -50,5 +48,5 @@ class PatientClient(Client):
     def _wait_to_retry(self, delay_s: float) -> None:
         if delay_s >= MAX_RETRY_DELAY_S and time.monotonic() - self._warned_at > WARNING_INTERVAL_S:
             self._warned_at = time.monotonic()
-            _log.warning("The root at %s is unavailable or busy. %s.", self.url, self._consequence)
+            POOL_LOG.warning("The root at %s is unavailable or busy. %s.", self.url, self._consequence)
         super()._wait_to_retry(delay_s)

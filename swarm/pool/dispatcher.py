@@ -6,7 +6,6 @@ The sender takes whatever has accumulated during its previous request, so calls 
 from __future__ import annotations
 
 import concurrent.futures.thread  # noqa: F401 -- see the end of this module
-import logging
 import os
 import threading
 import time
@@ -28,6 +27,7 @@ from swarm.model import Status
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.futures import assign_id, fail, force_cancel, mark_running
+from swarm.pool.log import POOL_LOG
 from swarm.pool.swarms import Session, SharedSwarm
 from swarm.pool.uploads import Blocks
 from swarm.process.idle import close_idle
@@ -46,7 +46,6 @@ CHECK_INTERVAL_S: Final = 1.0
 #: The longest that a program which has all of its results waits for the root to close the job.
 CLOSE_TIMEOUT_S: Final = 5.0
 
-_log = logging.getLogger("swarm.pool")
 _running: Final[set[Dispatcher]] = set()
 #: The parent's dispatchers in a fork. Finalising one would release the parent's resources.
 _inherited: Final[list[Dispatcher]] = []
@@ -213,7 +212,7 @@ class Dispatcher:
             if run is not None:
                 run.is_finished = True  # an attempt to cancel the job would wait for the root again
         if run is not None:
-            _log.warning(
+            POOL_LOG.warning(
                 "The root has all calls, but is not responding, so the pool's job may stay open. "
                 "To end it, run: swarm cancel %s",
                 run.job,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import os
 import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError, Future, InvalidStateError
 from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from swarm.pool.log import POOL_LOG
 
 if TYPE_CHECKING:
     from swarm.model import TaskId
@@ -21,7 +22,6 @@ T = TypeVar("T")
 #: The future was cancelled, or its callback called ``sys.exit()``, which would end only the pool's thread.
 _IGNORED_ERRORS: Final = (InvalidStateError, SystemExit)
 
-_log = logging.getLogger("swarm.pool")
 _futures: Final[weakref.WeakSet[CallFuture[Any]]] = weakref.WeakSet()
 
 
@@ -93,7 +93,7 @@ def contain_callback_errors() -> Iterator[None]:
     except BaseException as exc:
         if isinstance(exc, KeyboardInterrupt) and threading.current_thread() is threading.main_thread():
             raise
-        _log.exception("A callback of the pool failed.")
+        POOL_LOG.exception("A callback of the pool failed.")
 
 
 def succeed(future: CallFuture[T], value: T) -> None:

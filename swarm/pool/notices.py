@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import logging
 import os
 import tempfile
 import textwrap
@@ -16,6 +15,7 @@ from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line, escape_text
+from swarm.pool.log import POOL_LOG
 from swarm.privacy.files import find_secret_files
 
 if TYPE_CHECKING:
@@ -39,8 +39,6 @@ _TEXTS: Final = {
 #: The number of differences of one kind that a pool names.
 _MAX_NAMES: Final = 20
 
-_log = logging.getLogger("swarm.pool")
-
 
 class Notices:
     """The messages that one pool has logged. ``remedies`` replace those of ``Pool``, and may name a ``{path}``."""
@@ -57,7 +55,7 @@ class Notices:
         """Log a message, unless it has been logged, or another with the same key."""
         if (key or message) not in self._messages:
             self._messages.add(key or message)
-            _log.warning("%s", escape_text(message))
+            POOL_LOG.warning("%s", escape_text(message))
 
     def add_names(self, heading: str, names: Iterable[str]) -> None:
         """List those of some names that have not been listed under a heading."""
@@ -154,6 +152,6 @@ def warn_of_secrets(path: Path) -> None:
     """Name the private files that ``put`` is about to send."""
     if lines := [f"{file}: {reason}" for file, reason in find_secret_files(path)]:
         heading = "put() is sending these files, and workers' owners can read them:"
-        _log.warning(
+        POOL_LOG.warning(
             "%s\nTo keep them here, put only the files that calls need.", format_list(heading, lines, len(lines))
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -26,6 +25,7 @@ from swarm.functions.stamps import Stamps
 from swarm.model import Cid, Reason, RefusalCode, Status, TaskId
 from swarm.pool.exceptions import ErrorBuilder
 from swarm.pool.futures import CallFuture, assign_id, fail, force_cancel, succeed
+from swarm.pool.log import POOL_LOG
 
 __all__: list[str] = []
 
@@ -46,8 +46,6 @@ _UNDONE_WARNINGS: Final[Mapping[str, str]] = {
     Undone.FILE: "%s() returned the name of a temporary file, which its worker deletes.\n"
     "Return swarm.File(path), or write to a directory that you pass as an argument.",
 }
-
-_log = logging.getLogger("swarm.pool")
 
 
 @attrs.frozen(kw_only=True)
@@ -210,7 +208,7 @@ def format_worker_command(options: str, labels: Sequence[str]) -> str:
 
 @cache
 def _warn_once(message: str, function: str) -> None:
-    _log.warning(message, function)
+    POOL_LOG.warning(message, function)
 
 
 def _open_file(

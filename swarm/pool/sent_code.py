@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Container, Sequence
 from functools import partial
@@ -27,6 +26,7 @@ from swarm.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, Status, TaskId
 from swarm.pool.calls import Draft, PendingCall
+from swarm.pool.log import POOL_LOG
 from swarm.pool.notices import Notices
 from swarm.pool.routes import InstalledRoute, Route, format_worker_command
 from swarm.wire import MAX_REQUIRED_LABELS
@@ -39,8 +39,6 @@ __all__: list[str] = []
 
 #: The time between checks while no worker could run a function.
 CHECK_INTERVAL_S: Final = 0.5
-
-_log = logging.getLogger("swarm.pool")
 
 
 @attrs.frozen(kw_only=True)
@@ -147,7 +145,7 @@ class Router:
     def _postpone(self, key: int, definition: Definition) -> None:
         if key not in self._next_checks:
             route = SentRoute.for_function(definition)
-            _log.warning("%s", route.describe_no_worker(definition, self._options.labels, None))
+            POOL_LOG.warning("%s", route.describe_no_worker(definition, self._options.labels, None))
         self._next_checks[key] = time.monotonic() + CHECK_INTERVAL_S
 
     def _choose(self, draft: Draft) -> list[Route] | None:
@@ -165,7 +163,7 @@ class Router:
             except ConfigurationError as exc:
                 if not offering:
                     raise
-                _log.warning("Only workers that have %s() will run it, because %s", draft.definition.name, exc)
+                POOL_LOG.warning("Only workers that have %s() will run it, because %s", draft.definition.name, exc)
         return self._compare_modules(definitions)
 
     def _count_workers(self, definitions: Sequence[Definition]) -> tuple[int, int]:

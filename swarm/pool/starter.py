@@ -11,7 +11,6 @@ import contextlib
 import enum
 import itertools
 import json
-import logging
 import multiprocessing
 import multiprocessing.connection
 import os
@@ -31,14 +30,13 @@ from typing import Any, Final, cast
 from swarm.functions import child
 from swarm.functions.interpreter import start_interpreter
 from swarm.functions.launchers import EXIT_TIMEOUT_S, GRACEFUL, KILL_TIMEOUT_S
+from swarm.pool.log import POOL_LOG
 
 __all__: list[str] = []
 
 _PARENT_CHECK_INTERVAL_S: Final = 1.0
 _EXIT_CHECK_INTERVAL_S: Final = 0.1
 _MAX_MESSAGE_BYTES: Final = 65536
-
-_log = logging.getLogger("swarm.pool")
 
 
 class Ending(enum.Enum):
@@ -127,7 +125,7 @@ class Starter:
         for process in processes:
             while self._read_ending() in (None, Ending.EXIT) and _wait(process, _EXIT_CHECK_INTERVAL_S) is None:
                 if time.monotonic() > deadline:
-                    _log.warning(
+                    POOL_LOG.warning(
                         "A process of the pool did not exit within %g s, and is killed.\n"
                         "If a task function starts threads, join them before it returns.",
                         self._exit_timeout_s,
@@ -169,7 +167,7 @@ class Starter:
         try:
             children[control] = self._start_child(children.values(), json.loads(variables), *descriptors)
         except Exception:  # noqa: BLE001 -- supervision boundary: only this child fails
-            _log.exception("The pool cannot start a process.")
+            POOL_LOG.exception("The pool cannot start a process.")
             control.close()
         finally:
             for descriptor in descriptors:

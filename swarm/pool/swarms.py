@@ -28,6 +28,7 @@ from swarm.jobs.runner import CANCEL_TIMEOUT_S, Run, open_run
 from swarm.model import Cid
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
+from swarm.pool.log import POOL_LOG
 from swarm.pool.notices import warn_of_secrets
 from swarm.pool.processes import BROKER, PROCESSES_VARIABLE, Processes
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
@@ -46,8 +47,6 @@ if TYPE_CHECKING:
     from swarm.local import LocalClient
 
 __all__: list[str] = []
-
-_log = logging.getLogger("swarm.pool")
 
 
 def get_connections() -> Any:
@@ -148,7 +147,7 @@ class SharedSwarm:
     def _report_own_path(self, draft: Draft) -> None:
         if not self._has_reported_path and (path := next(filter(os.path.exists, draft.arguments.paths), None)):
             self._has_reported_path = True
-            _log.warning(
+            POOL_LOG.warning(
                 "%s() gets the path %r, but its content stays on this machine.\n"
                 "A worker looks for it on its own disk. To send it, pass pool.put(path).",
                 draft.definition.name,
@@ -239,7 +238,7 @@ class LocalSwarm(SharedSwarm):
                     return client
             client = get_connections().open_local_client(self._environment, *self._settings)
         if idle is None and (notice := get_connections().describe_large_directory(self._environment)):
-            _log.warning("%s", notice)
+            POOL_LOG.warning("%s", notice)
         return client
 
 
@@ -284,7 +283,7 @@ def check_not_importing() -> None:
 def _report_guarded_globals(definition: Definition) -> None:
     if definition.location.main_file:
         for name in list_guarded_globals(definition.function):
-            _log.warning(
+            POOL_LOG.warning(
                 '%s() reads %s, which is changed under if __name__ == "__main__".\n'
                 "Workers do not run that block, so pass the value as an argument.",
                 definition.name,
@@ -312,7 +311,7 @@ def count_processes(max_workers: int | None, environment: Mapping[str, str]) -> 
     """Return the number of processes that a local pool has."""
     if max_workers is not None:
         if max_workers > MAX_SLOTS:
-            _log.warning("The local swarm runs at most %d calls at once, not %d.", MAX_SLOTS, max_workers)
+            POOL_LOG.warning("The local swarm runs at most %d calls at once, not %d.", MAX_SLOTS, max_workers)
         return min(max_workers, MAX_SLOTS)
     text = environment.get(PROCESSES_VARIABLE, "").strip()
     if not text:

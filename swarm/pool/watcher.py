@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import sys
 import textwrap
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -16,6 +15,7 @@ from swarm.formatting.terminal import escape_line, escape_text, fit
 from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
+from swarm.pool.log import POOL_LOG
 from swarm.pool.routes import Route
 from swarm.wire.preparations import PreparationView, summarize_preparations
 from swarm.wire.workers import CALL_RETRIED, Stall
@@ -48,8 +48,6 @@ _NOTICE_WIDTH: Final = 70
 _MAX_FAULTS: Final = 20
 _INDEX_HINT: Final = "Its owner can allow that connection, or set UV_DEFAULT_INDEX to a mirror."
 
-_log = logging.getLogger("swarm.pool")
-
 
 def warn_of_gas(client: Client, options: JobOptions) -> None:
     """Warn if the gas for a job's calls would cost more than their rewards."""
@@ -57,7 +55,7 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
         "call", reward_wei=options.reward_wei, budget_wei=options.budget_wei, settle=options.settle
     )
     for warning in find_warnings(paid_job, client.account(), channel_option='settle="channel"'):
-        _log.warning("%s", warning)
+        POOL_LOG.warning("%s", warning)
 
 
 class Watcher:
@@ -131,7 +129,7 @@ class Watcher:
             ):
                 warnings[call.route.name] = warning
         for subject in warnings.keys() - self._warnings.keys():
-            _log.warning("%s", _format_notice(warnings[subject]))
+            POOL_LOG.warning("%s", _format_notice(warnings[subject]))
         self._warnings = warnings
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
@@ -141,13 +139,13 @@ class Watcher:
         for one in preparations:
             if one.error and one.error not in self._faults and len(self._faults) < _MAX_FAULTS:
                 self._faults.add(one.error)
-                _log.warning("%s\n%s", _format_notice(f"{one.describe()}."), _INDEX_HINT)
+                POOL_LOG.warning("%s\n%s", _format_notice(f"{one.describe()}."), _INDEX_HINT)
         is_waiting = preparations and _count_finished(counts) == self._finished
         self._preparing_checks = self._preparing_checks + 1 if is_waiting else 0
         if self._preparing_checks == MAX_PREPARING_CHECKS and not self._has_named_preparations:
             self._has_named_preparations = True
             if self._reports_waits and not self._shows_progress():
-                _log.warning("Waiting for workers: %s.", summarize_preparations(preparations))
+                POOL_LOG.warning("Waiting for workers: %s.", summarize_preparations(preparations))
 
     def _check_wait(self, counts: Mapping[str, int], whys: Iterable[Mapping[str, Any]]) -> None:
         """Say who holds the cores, if none of the program's calls has run for a while."""
@@ -162,7 +160,7 @@ class Watcher:
         if self._waiting_checks == MAX_WAITING_CHECKS and not self._has_named_holders:
             self._has_named_holders = True
             lines = ["Calls are waiting for cores that other jobs hold:", *map(escape_line, holders)]
-            _log.warning("%s\nFor details, run: swarm why %s", "\n  ".join(lines), shorten_id(self._job))
+            POOL_LOG.warning("%s\nFor details, run: swarm why %s", "\n  ".join(lines), shorten_id(self._job))
 
     def check_result(self, result: Result, route: Route) -> None:
         """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
@@ -171,7 +169,7 @@ class Watcher:
         if result.reason == UNCONFIRMED and result.detail not in self._doubts:
             self._doubts.add(result.detail)
             hint = f"To count such results, run: swarm show {self._job}"
-            _log.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
+            POOL_LOG.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
 
     def _warn_of_differences(self, result: Result, route: Route, differences: Iterable[str]) -> None:
         worker = result.worker if result.manifest is None else result.manifest.worker
@@ -179,14 +177,14 @@ class Watcher:
         new = [difference for difference in differences if (message, difference) not in self._differences]
         self._differences.update((message, difference) for difference in new)
         if new:
-            _log.warning("%s\n%s", "\n  ".join(map(escape_line, (message, *new))), remedy)
+            POOL_LOG.warning("%s\n%s", "\n  ".join(map(escape_line, (message, *new))), remedy)
 
     def _warn_of_faults(self, faults: Iterable[Stall]) -> None:
         for fault in faults:
             subject = fault.hint if fault.code == CALL_RETRIED else fault.message
             if subject not in self._faults:
                 self._faults.add(subject)
-                _log.warning("%s", _format_fault(fault))
+                POOL_LOG.warning("%s", _format_fault(fault))
 
     def _explain(self, call: PendingCall, why: Mapping[str, Any], stalls: Sequence[Stall]) -> str | None:
         """Explain why no worker takes a pending call. Return None if one will, or if a stall gives the reason."""

@@ -27,6 +27,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
+from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import BROKER, close_in_process
 
 __all__: list[str] = []
@@ -54,7 +55,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
     _replace_class(multiprocessing.pool.Pool, Pool)
     sys.meta_path.insert(0, _JoblibFinder())
-    _detach_logger(logging.getLogger("swarm.pool"))
+    _detach_logger(POOL_LOG)
     has_file = sys.argv[0] not in ("-c", "-", "")
     atexit.register(close_in_process, os.getpid(), lambda: _finish(launch["started_at"], has_file=has_file))
 

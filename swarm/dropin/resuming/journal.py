@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hashlib
-import logging
 import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,6 +13,7 @@ from typing import BinaryIO, Final
 
 from swarm.dropin.files.writing import KEPT_S, open_state_directory
 from swarm.dropin.resuming.records import Record, Returned, Started, TaskKey, append_record, read_records
+from swarm.pool.log import POOL_LOG
 
 __all__: list[str] = []
 
@@ -24,8 +24,6 @@ _UNFINISHED: Final = ".unfinished"
 _LAST_WRITE_NS: Final = 10**9
 #: The limit on all journals that are not the latest of their command.
 MAX_OLD_BYTES: Final = 100_000_000
-
-_log = logging.getLogger("swarm.pool")
 
 
 class Journal:
@@ -86,7 +84,7 @@ class Journal:
         path = folder / f"{command}-{os.urandom(8).hex()}{_SUFFIX}"
         if is_resumed and (previous := _choose_previous(ended, command)):
             if not same:
-                _log.warning("Resuming an unfinished run of this script that had other arguments.")
+                POOL_LOG.warning("Resuming an unfinished run of this script that had other arguments.")
                 previous.with_suffix(_UNFINISHED).rename(path.with_suffix(_UNFINISHED))
                 previous = previous.rename(path)
             path = previous
@@ -117,7 +115,7 @@ class Journal:
             yield
         except OSError as exc:
             self.discard()  # one with a gap could return stale results
-            _log.warning("This run cannot be resumed later, because its journal cannot be written:\n  %s", exc)
+            POOL_LOG.warning("This run cannot be resumed later, because its journal cannot be written:\n  %s", exc)
 
 
 def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
