@@ -39,7 +39,7 @@ def observe(caller, body, *options, calls=1):
     source = PROGRAM.format(body=textwrap.indent(textwrap.dedent(body), "    "), calls=calls)
     write_files(caller.home, {"observed/main.py": source})
     earlier = {task.id for task in caller.client.tasks()}
-    done = caller.run(SWARM, "python", *options, "observed/main.py")
+    done = caller.run(SWARM, "python", "--no-local", *options, "observed/main.py")
     assert done.returncode == 0, done.stderr
     (job,) = {task.job for task in caller.client.tasks() if task.id not in earlier}
     results = sorted(caller.client.results(job), key=lambda result: result.task)

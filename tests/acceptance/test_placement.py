@@ -125,11 +125,12 @@ pool.map(send, range(40))
 """
         process = caller.start(SWARM, "python", "--with-local", "-c", source, SWARM_KEY=caller.lab.keys["carol"])
         assert process.stdout.readline() == "alone\n"
+        assert "is online yet" in process.stderr.readline()
         worker = caller.lab.start_worker("online", "--accept-code-from", "carol", "--grant", "network")
         _, messages = process.communicate(timeout=TEST_TIMEOUT_S)
         time.sleep(1)
         worker.process.stop()
-        assert (process.returncode, "is online yet" in messages) == (0, True), messages
+        assert process.returncode == 0, messages
         server.setblocking(False)
         received = [int(server.recv(9)) for _ in range(40)]
         with pytest.raises(BlockingIOError):

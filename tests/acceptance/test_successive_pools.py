@@ -41,7 +41,7 @@ def run(caller, source, *options, **variables):
 
 
 def test_a_new_pool_sees_nothing_of_an_earlier_one_in_the_same_sandbox(caller):
-    done = caller.run(SWARM, "python", "successive.py")
+    done = caller.run(SWARM, "python", "--no-local", "successive.py")
     pools = list(map(json.loads, done.stdout.splitlines()))
     assert len({found.pop("sandbox") for found in pools}) == 1, done.stderr
     fresh = {"library": False, "directory": "caller", "threads": [], "sleeps": 0, "files": [], "signals": []}

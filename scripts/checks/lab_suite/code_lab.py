@@ -133,6 +133,6 @@ class CodeLab:
         env = {"SWARM_URL": self.root.url, "SWARM_KEY": self.get_key(requester), "LAB_INTERFACE": interface}
         env |= {"HOME": str(self.scene.directory / f"home-{requester}"), "PIP_CONFIG_FILE": os.devnull}
         env |= {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", **self.index.environment, **variables}
-        python = [sys.executable] if interface == POOL else [*command("swarm"), "python"]
+        python = [sys.executable] if interface == POOL else [*command("swarm"), "python", "--no-local"]
         argv = ["env", "-C", str(self.project), "-u", "PYTHONPATH", *python, file, *map(str, arguments)]
         return Program(self.scene.start(f"{requester}-{next(self._numbers)}", argv, env=env))
