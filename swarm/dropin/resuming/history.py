@@ -35,13 +35,16 @@ from swarm.dropin.resuming.records import (
     Delivered,
     Event,
     Identity,
+    Sent,
     get_run,
     identify,
     is_call,
+    is_own_task,
 )
 
 __all__: list[str] = []
 
+#: The most that the own lane is assumed to append while a worker's append is being recorded.
 _NEARBY_BYTES: Final = 65_536
 _POSITION: Final = operator.attrgetter("position")
 
@@ -61,11 +64,14 @@ class History:
     Attributes:
         position: That of the next event.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
+        unconfirmed: The files for which it is uncertain whether a killed run has made a worker's append.
     """
 
     def __init__(self, journal: Journal, run: int, started_ns: int) -> None:
         self.position = run << RUN_SHIFT
         self.overwritten: Final[set[bytes]] = set()
+        self.unconfirmed: Final[set[bytes]] = set()
+        self._has_own_tasks: Final = any(isinstance(one, Sent) and is_own_task(one.task) for one in journal.records)
         self._start: Final = self.position
         self._journal: Final = journal
         self._started_ns: Final = started_ns
@@ -257,13 +263,35 @@ class History:
         entry = change.entry
         if entry.action is not Action.APPEND:
             return False
-        for event in self._by_author.get(call, ()):
-            if event.offset is not None and self._appends[entry.raw_path].get(event.offset) == call:
-                with contextlib.suppress(OSError):  # the file is shorter
-                    if _has_append(change, event.offset):
-                        self._claimed[entry.raw_path].add(event.offset)
-                        return True
+        events = [event for event in self._by_author.get(call, ()) if event.path == entry.raw_path]
+        for event in events:
+            if event.offset is None or self._appends[entry.raw_path].get(event.offset) != call:
+                continue
+            is_confirmed = events[-1].identity is not None and events[-1].position > event.position
+            with contextlib.suppress(OSError):  # the file is shorter
+                if self._has_append(change, event.offset, is_confirmed=is_confirmed):
+                    self._claimed[entry.raw_path].add(event.offset)
+                    return True
         return False
+
+    def _has_append(self, change: Stored, offset: int, *, is_confirmed: bool) -> bool:
+        """Return whether a file has an append that was about to go to an offset.
+
+        The own lane appends at any time, so it may have got there first. If the run was killed before it could confirm
+        the append, equal bytes may also be those of another call. A repeated line is then better than a missing one.
+        """
+        entry = change.entry
+        if not self._has_own_tasks or entry.size_bytes > _NEARBY_BYTES:
+            return digest_pieces(read_file(entry.path, offset, entry.size_bytes)) == digest_pieces(change.read())
+        content = b"".join(change.read())
+        with open(entry.path, "rb") as file:
+            start = file.seek(max(0, offset - _NEARBY_BYTES))
+            nearby = file.read(3 * _NEARBY_BYTES)
+        is_found = content in nearby[offset - start :]
+        if is_confirmed or not is_found:
+            return is_found
+        self.unconfirmed.add(entry.raw_path)
+        return nearby.count(content) == 1
 
     def _complete_interrupted(self) -> None:
         """Record the versions that the previous run was writing when it was killed."""
@@ -302,16 +330,6 @@ class History:
     def _recheck(self, path: bytes) -> None:
         for comparison in self._comparisons.values():
             comparison.unchecked.add(path)
-
-
-def _has_append(change: Stored, offset: int) -> bool:
-    """Return whether a file has an append at an offset, or just behind one that the own lane made at the same time."""
-    entry = change.entry
-    if entry.size_bytes > _NEARBY_BYTES:
-        return digest_pieces(read_file(entry.path, offset, entry.size_bytes)) == digest_pieces(change.read())
-    with open(entry.path, "rb") as file:
-        file.seek(offset)
-        return b"".join(change.read()) in file.read(entry.size_bytes + _NEARBY_BYTES)
 
 
 def _identify_stamp(stamp: Stamp | None) -> Identity:

@@ -2,7 +2,9 @@
 
 import contextlib
 import hashlib
+import io
 import itertools
+import math
 import os
 import signal
 import struct
@@ -15,7 +17,7 @@ import pytest
 
 from swarm.content.call_reports import encode_report
 from swarm.content.environment import EnvironmentReport, Kind
-from swarm.content.file_archive import Action, Entry, find_entry
+from swarm.content.file_archive import Action, Entry, find_entry, read_archive
 from swarm.content.manifest import Relayed
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
@@ -24,6 +26,7 @@ from swarm.dropin.files.writing import KEPT_S, Conflict
 from swarm.dropin.lanes import returned_files
 from swarm.dropin.options import parse_options
 from swarm.dropin.resuming.history import History
+from swarm.dropin.resuming.records import OWN_PREFIX, Sent
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import Status
 from tests.package_index import write_files
@@ -139,6 +142,31 @@ def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
         raise Conflict(str(path))
     resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
     assert resumed.find_change(position, lambda _: False) == bytes(path)
+
+
+@pytest.mark.parametrize(
+    ("lines", "is_confirmed", "is_repeated", "is_named"),
+    [
+        pytest.param("other\ndone\n", True, False, False, id="behind another"),
+        pytest.param("done\ndone\n", True, False, False, id="behind an equal one"),
+        pytest.param("other\n", False, True, False, id="killed before"),
+        pytest.param("other\ndone\n", False, False, True, id="killed afterwards"),
+        pytest.param("done\ndone\n", False, True, True, id="killed before, with equal ones"),
+    ],
+)
+def test_the_own_lane_cannot_hide_a_missing_append(project, lines, is_confirmed, is_repeated, is_named):
+    path = project.data / "a.txt"
+    changes = list(read_archive(io.BytesIO(pack(path, b"done\n", Action.APPEND)), 1))
+    records = [Sent((OWN_PREFIX, 0), [])]
+    history = History(SimpleNamespace(records=[], add=records.append), 0, 0)
+    with history.record_changes(0, changes), path.open("a") as file:
+        file.write(lines)
+    if not is_confirmed:
+        records.pop()
+
+    resumed = History(SimpleNamespace(records=records, add=records.append, ended_ns=math.inf), 1, math.inf)
+    with resumed.record_changes(0, changes) as needed:
+        assert (bool(needed), bytes(path) in resumed.unconfirmed) == (is_repeated, is_named)
 
 
 def test_versions_are_deleted_after_a_week(project):
