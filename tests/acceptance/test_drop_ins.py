@@ -18,7 +18,7 @@ from swarm.content.call_reports import decode_report
 from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
 from tests.acceptance.harness import PROJECT, Scene, until
-from tests.acceptance.test_sent_code import Lab
+from tests.acceptance.test_sent_code import Lab, omit_waits
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
 from tests.terminal import Terminal
@@ -65,8 +65,8 @@ class Caller:
 
     def run(self, *command, **variables):
         process = self.start(*command, **variables)
-        output = process.communicate("typed\n", TEST_TIMEOUT_S)
-        return subprocess.CompletedProcess(command, process.returncode, *output)
+        output, messages = process.communicate("typed\n", TEST_TIMEOUT_S)
+        return subprocess.CompletedProcess(command, process.returncode, output, omit_waits(messages))
 
     def compare(self, *arguments, options=(), **variables):
         """Check a program's output and exit code. Return its messages, and the functions that workers completed."""
@@ -396,6 +396,14 @@ def test_calls_need_the_same_version_of_python(caller):
         caller.lab.index.add_wheel(wheel)
     path = f"{prefix}/bin:/usr/bin:/bin"
     assert "uv python install 3.14" in caller.run(SWARM, "python", "state.py", PATH=path).stderr
+
+    mirror = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": caller.home.as_uri()}
+    worker = caller.lab.start_worker("hopeful", "--accept-code", **mirror)
+    until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
+    messages, functions = caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))", PATH=path)
+    assert ("no worker can get Python 3.14" in messages, functions) == (True, set()), messages
+    worker.process.stop()
+
     worker = caller.lab.start_worker("modern", "--accept-code", PATH=path)
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
     assert "state.describe" in caller.compare("state.py", PATH=path)[1]

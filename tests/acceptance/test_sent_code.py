@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import random
+import re
 import socket
 import subprocess
 import sys
@@ -99,7 +100,7 @@ class Lab:
         environment |= {"PYTHONPATH": f"{PROJECT}:{script.parent}/site", "HOME": str(script.parent / "home")}
         environment |= {"PIP_CONFIG_FILE": os.devnull, **variables}
         command = [sys.executable, str(script), *arguments]
-        return subprocess.run(
+        done = subprocess.run(
             command,
             cwd=script.parent,
             env=environment,
@@ -108,6 +109,13 @@ class Lab:
             timeout=TEST_TIMEOUT_S,
             check=False,
         )
+        done.stderr = omit_waits(done.stderr)
+        return done
+
+
+def omit_waits(messages):
+    """Remove the notices of slow installations, which appear only on a busy machine."""
+    return re.sub(r"(?m)^Waiting for workers: .*\n", "", messages)
 
 
 @pytest.fixture(scope="module")

@@ -122,8 +122,7 @@ class Gaps:
 
     def judge_value(self, result: Result) -> Gap | None:
         """Return a gap if a task's values name a temporary file of its sandbox, and its attempt may be discarded."""
-        has_files = result.manifest is not None and any(one.attachments for one in result.manifest.outcomes)
-        if has_files or _TEMPORARY_PATH not in (result.raw_record or b"") or not self.is_isolated(result):
+        if _TEMPORARY_PATH not in (result.raw_record or b"") or not self.is_isolated(result):
             return None
         return Gap("temporary", "its result names a temporary file", _TEMPORARY_HINT)
 

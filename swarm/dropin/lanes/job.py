@@ -14,6 +14,7 @@ import attrs
 
 from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
+from swarm.content.environment import OWN_PYTHON
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.counts import WORK, count_progress
@@ -23,7 +24,7 @@ from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
 from swarm.dropin.lanes.routes import Outcomes, PickledRoute, SentPickledRoute
 from swarm.dropin.lanes.tasks import draft_group
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.notices import NOTICES, explain_stay
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
@@ -95,7 +96,9 @@ class JobLane(Lane):
 
     def accepts(self, call: Call) -> bool:
         gaps = self._place.gaps
-        return not call.is_staying and (gaps is None or call.context.name not in gaps.stopped)
+        if call.is_staying or self._place.lacks_python:
+            return False
+        return gaps is None or call.context.name not in gaps.stopped
 
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._place.gaps is None:
@@ -112,15 +115,7 @@ class JobLane(Lane):
             task.future.cancel()
 
     def take_back(self, group: Group) -> bool:
-        """Cancel a group's tasks, whether or not they have started."""
-        with self._lock:
-            attempts = self._running.get(group)
-            if attempts is None or attempts.is_decided:
-                return True
-            attempts.is_decided = True
-            del self._running[group]
-        for task in attempts.tasks:
-            self._dispatcher.cancel(task)
+        self._withdraw(group)
         return True
 
     def list_tasks(self, group: Group) -> list[TaskId | None]:
@@ -146,6 +141,8 @@ class JobLane(Lane):
                 processes=self.size,
             )
             self._place.recount(self.get_run())
+            if self._place.lacks_python:
+                self._return_groups()
 
     def use_idle(self) -> None:
         """Copy the tasks of workers that are slow or offline."""
@@ -169,6 +166,25 @@ class JobLane(Lane):
 
     def wait(self) -> None:
         self._dispatcher.wait()
+
+    def _withdraw(self, group: Group) -> _Attempts | None:
+        """Cancel a group's tasks, whether or not they have started. Return None if one of them has already counted."""
+        with self._lock:
+            attempts = self._running.get(group)
+            if attempts is None or attempts.is_decided:
+                return None
+            attempts.is_decided = True
+            del self._running[group]
+        for task in attempts.tasks:
+            self._dispatcher.cancel(task)
+        return attempts
+
+    def _return_groups(self) -> None:
+        remedy = f"To let workers help, their owners can run 'uv python install {OWN_PYTHON}', and restart them."
+        NOTICES.add(explain_stay("The pool", f"no worker can get Python {OWN_PYTHON}", remedy))
+        for group in list(self._running):
+            if attempts := self._withdraw(group):
+                attempts.finish(Outcome(staying=range(len(group.calls))))
 
     def _send(self, attempts: _Attempts, avoids: tuple[str, ...] = ()) -> None:
         group = attempts.group

@@ -93,6 +93,7 @@ class OtherMachines(SharedSwarm):
         gaps: None if calls cannot move to the own lane.
         is_sharing: The own lane runs calls too.
         are_isolated: All suitable workers isolate their calls.
+        lacks_python: The workers have found out that they cannot download this version of Python.
     """
 
     __module__ = _RELEASED_MODULE
@@ -100,6 +101,7 @@ class OtherMachines(SharedSwarm):
     witness = None
     size = 0
     round_trip_s = math.inf
+    lacks_python = False
     is_drop_in = True
     variables: Variables
 
@@ -248,9 +250,14 @@ class OtherMachines(SharedSwarm):
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)
-        support = run.client.kind_support(CODE_KIND, labels=labels, trusted=self.job_options.trusted_only)
+        count = functools.partial(run.client.kind_support, CODE_KIND, trusted=self.job_options.trusted_only)
+        support = count(labels=labels)
         if support is not None and support.workers:
-            self._record_workers(support, functools.partial(run.client.kind_support, CODE_KIND))
+            self.lacks_python = False
+            self._record_workers(support, count)
+        elif self.gaps is not None and self.are_isolated:
+            others = count(labels=[label for label in labels if label != _PYTHON_LABEL])
+            self.lacks_python = others is not None and others.workers > 0
 
     def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport | None]) -> None:
         if self.stragglers is not None or self.gaps is not None:
@@ -354,6 +361,7 @@ class ThisMachine(LocalSwarm):
     is_drop_in = True
     stragglers = None
     gaps = None
+    lacks_python = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         processes = pool.processes
