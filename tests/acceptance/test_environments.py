@@ -209,7 +209,7 @@ def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering
     worker = lab.start_worker("offline", "--accept-code-from", "carol", "--label", "offline", **variables)
     client = lab.connect("carol")
     labels = ["offline", "python:3.14"]
-    future = run_bundle(client, labels=labels, python="3.14")
+    future = run_bundle(client, labels=["offline"], python="3.14")
     assert client.result(client.task(future.id)).manifest.outcomes[0].environment.python == OWN_PYTHON
     until(lambda: not client.kind_support(CODE_KIND, labels=labels).workers, "the label to be withdrawn")
     worker.process.stop()

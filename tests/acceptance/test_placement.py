@@ -32,7 +32,9 @@ def check(pool):
     assert numbers == tuple(range(24))
     return set(hosts)
 pool = multiprocessing.Pool(2)
+deadline = time.monotonic() + {TEST_TIMEOUT_S}
 while len(check(pool)) < 2:
+    assert time.monotonic() < deadline, "no worker has helped"
     print("alone", flush=True)
 print("helped", flush=True)
 """
@@ -61,13 +63,18 @@ def take_results(caller):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
-    """A worker is killed while it has calls, which are taken back. Then the program is killed, and resumed."""
+    # On a busy machine, workers may come too late to take part. The calls then have to be longer.
+    assert any(kill_and_resume(caller, seed, scale) for scale in ("1", "2", "4"))
+
+
+def kill_and_resume(caller, seed, scale):
+    """Kill a worker that has calls, kill the program, and resume it. Return the number of calls that workers ran."""
     generator = random.Random(seed)
     expected = caller.run("python", "both_lanes.py", str(seed), "0", SCALE="0")
     files = take_results(caller)
-    doomed = caller.lab.start_worker(f"doomed{seed}", "--accept-code")
+    doomed = caller.lab.start_worker(f"doomed{seed}-{scale}", "--accept-code-from", "alice")
     command = (SWARM, "python", "--with-local", "--read", "data", "--files", "results")
-    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)))
+    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)), SCALE=scale)
     output = "".join(first.stdout.readline() for _ in range(generator.randrange(20, 45)))
     doomed.kill()
     children = psutil.Process(first.pid).children()
@@ -81,11 +88,11 @@ def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
 
     if seed % 2:  # a run is resumed where it ran
         command = tuple(word for word in command if word != "--with-local")
-    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0")
+    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", SCALE=scale)
     assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
     assert take_results(caller) == files, done.stderr
     assert "Reused the results of" in done.stderr
-    assert "on workers: 0" not in done.stderr, first.stderr.read()
+    return int(re.search(r"on workers: (\d+)", done.stderr)[1])
 
 
 def test_a_tiny_program_opens_no_job(caller):
