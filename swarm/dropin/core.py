@@ -213,6 +213,7 @@ class Core:
 
     def _start_own(self, *, is_pool: bool) -> None:
         if self.starts_here and self.own.is_fork:
+            self.own.start(self.own.size)
             self._program.keep()
         if self.starts_here and (is_pool or self.own.is_fork):
             self.own.wake()

@@ -149,8 +149,7 @@ def _select(candidates: Iterable[Call], size: int) -> list[Call]:
 
 
 def can_join(first: Call, other: Call) -> bool:
-    if first.is_alone or other.is_alone or first.context is not other.context or not other.is_wanted:
-        return False
-    if other.is_staying:
+    is_available = other.is_wanted and not other.is_staying
+    if first.is_alone or other.is_alone or first.context is not other.context or not is_available:
         return False
     return first.chunk == other.chunk or not (first.is_fixed or other.is_fixed)

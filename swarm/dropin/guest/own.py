@@ -21,6 +21,7 @@ from multiprocessing.reduction import ForkingPickler
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
 from swarm.dropin.guest.witness import UNRECORDED, Witness, get_witness
@@ -42,7 +43,7 @@ FROM_CALL: Final = "_swarm_from_call"
 _MAX_SAVED_BYTES_PER_S: Final = 200_000_000
 _MIN_SAVED_BYTES: Final = 1_000_000
 #: Values of these types need no special pickler.
-_PLAIN: Final = frozenset({bool, bytes, float, int, str, type(None)})
+_PLAIN: Final = SCALAR_TYPES | {bytes}
 
 _NO_SCOPE: Final = contextlib.nullcontext()
 _process: Final = SimpleNamespace(layers=LayerReader(-1), link=None, parent=os.getppid())
@@ -168,6 +169,7 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
     with contextlib.suppress(EOFError, ConnectionError, KeyboardInterrupt):
         if not _wait_until_needed(link):
             return
+        _open_witness(setup.witness)  # the program is still preparing its first calls
         _initialize(setup)
         while count != setup.max_tasks and not _is_orphan():
             activity[0] = Activity.IDLE

@@ -84,7 +84,7 @@ class Globals:
                 self._keeper.close()
 
     def keep(self) -> None:
-        """Preserve the present values for comparisons. Call this just before the own lane's processes are forked."""
+        """Preserve the present values for comparisons. Call this when the own lane's processes are forked."""
         self._keeper = Keeper(self._digest_by_name)
 
     def digest(self) -> None:
