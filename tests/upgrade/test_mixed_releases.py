@@ -14,6 +14,7 @@ import attrs
 import pytest
 
 from tests.acceptance.harness import PROJECT, Root, Scene, command
+from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 from tests.upgrade import code_program, releases
@@ -102,3 +103,32 @@ def test_pool_returns_values_files_and_errors(caller, tmp_path):
     done = caller.run(tmp_path, sys.executable, "code_program.py", "finished")
 
     assert done.stdout == "Quote(price=Decimal('6.20'), currency='EUR')\nASSAM\n('mate',)\n"
+
+
+SHARING = """
+import functools, multiprocessing, os, socket, sys, time
+@functools.cache
+def has_settings():
+    return os.path.exists("settings.txt")
+def work(number):
+    time.sleep(0.1)
+    return socket.gethostname(), number != 1 or has_settings()
+with multiprocessing.Pool(2) as pool:
+    while len({host for host, _ in pool.map(work, [0] * 40)}) < int(sys.argv[1]):
+        pass
+    print([pool.apply(work, [number])[1] for number in (1, 0, 1, 1)])
+"""
+
+
+def test_the_own_lane_works_beside_an_old_root_and_worker(previous, tmp_path):
+    """Such a worker reports a missing file only once for each process, and such a root cannot return waiting calls."""
+    write_files(tmp_path, {"project/sharing.py": SHARING, "project/settings.txt": ""})
+    with Scene(tmp_path, cold_start=True, source=previous) as scene:
+        root = scene.root("--p2p", "off")
+        releases.allow_code(root)
+        releases.start_worker(root, previous, name="alice")
+        releases.create_home(tmp_path / "home")
+        caller = Caller(root, PROJECT, tmp_path / "home")
+        for arguments in (["sharing.py", "1"], ["--with-local", "sharing.py", "2"]):
+            done = caller.run(tmp_path / "project", *command("swarm"), "python", *arguments)
+            assert done.stdout == "[True, True, True, True]\n", done.stderr
