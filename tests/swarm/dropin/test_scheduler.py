@@ -57,6 +57,7 @@ def schedule(count):
     """Submit a group of calls, all of whose tasks are late. Return the scheduler, its tasks and the calls' futures."""
     stragglers = SimpleNamespace(select=lambda _run, tasks, _idle: dict.fromkeys(tasks, ()), record_result=ignore)
     place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
+    place.lacks_python = False
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     dispatcher = Dispatcher()
     scheduler = Scheduler(FakeLane("own"), JobLane(place, dispatcher, recorder))
