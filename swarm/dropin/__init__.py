@@ -12,6 +12,7 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``placement``: the choice of lanes.
 - ``pickles``: the search for the globals that calls use.
 - ``guest``: the code that runs only in a child process.
+- ``checking``: the comparison of a call's results on both lanes.
 - ``encoding``: the forms of values, exceptions, logs and settings, for both sides.
 - ``resuming``: the journal, and the history of the shared files.
 - ``files``: the snapshot, and the application of changes. ``swarm.functions.view`` is the worker's side.

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from swarm.dropin import sharing
 from swarm.dropin.groups import Pace, can_join, take_group, take_last_group, take_own_group
-from swarm.dropin.lanes.base import Group, Lane, Outcome, Reader
+from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.counts import MapCount, Work
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
@@ -368,8 +368,11 @@ class Scheduler:
 
     def _start(self, lane: Lane, group: Group, endings: _Endings) -> None:
         self._lanes[lane][group] = None
+        finish: Finish = functools.partial(self._finish, lane, group)
+        if lane is self._own and self._workers is not None:
+            finish = self._workers.watch(group, finish)
         try:
-            lane.run(group, functools.partial(self._finish, lane, group))
+            lane.run(group, finish)
         except Exception as exc:  # noqa: BLE001 -- for example, the lane has stopped
             del self._lanes[lane][group]
             endings.append((group.calls, exc))

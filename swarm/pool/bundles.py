@@ -60,7 +60,7 @@ class Bundle:
         self.project: Final = project
         self._upload: Final = upload
         self._notices: Final = notices
-        self._lock: Final = threading.Lock()
+        self._lock: Final = threading.RLock()
         self._file: Final = get_cache_file("packages", [sys.prefix, str(project.file), function])
         self._optional: Final = self._recall()
         self._may_add = True
@@ -74,14 +74,19 @@ class Bundle:
         self._providers: Final[LRUCache[Observation, list[Distribution]]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or project)
 
-    def renew(self) -> None:
-        """Give ``ref`` a new version with the same code and packages, so that its calls get new processes.
+    def add_version(self) -> ContentRef:
+        """Return a new version with the same code and packages. Its calls get new processes.
 
         Every release of the worker keeps a process for one version. The environment is not built again.
         """
         with self._lock:
             self._renewals += 1
-            self.ref = self._send(self._current)
+            return self._send(self._current)
+
+    def renew(self) -> None:
+        """Let all further calls have new processes."""
+        with self._lock:
+            self.ref = self.add_version()
 
     def review(self, result: Result, used: ContentRef, function: str) -> bool:
         """Report how a call's worker differs, and return whether the call should be repeated with ``ref``.

@@ -186,6 +186,43 @@ if __name__ == "__main__":
     assert (done.stdout, "read() runs on this machine, because" in done.stderr) == ("{1}\n", True), done.stderr
 
 
+#: The statements of a call, and the difference that the pool must name. Only this machine has the process group.
+SAMPLES = {
+    "value": ("return {'n': number, 'mode': os.getpgrp() == GROUP, 'noise': random.random()}", "the result['mode'] is"),
+    "file": ("path.write_text(f'id\\n{os.getpgrp() == GROUP}')", ", line 2 is here: 'True' on a worker: 'False'"),
+    "harmless": ("path.exists() or path.touch() or (new := 1); return new, os.getpid(), HOST(), time.time()", None),
+}
+
+
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_one_call_is_compared_with_a_worker(caller, sample):
+    statements, difference = SAMPLES[sample]
+    source = f"""
+import itertools, random
+GROUP, HOST = os.getpgrp(), socket.gethostname
+def f(number):
+    time.sleep(0.1)
+    print(number, flush=True)
+    print(number, file=open("results/log", "a"))
+    path, new = pathlib.Path(f"results/{{number}}"), 0
+    {statements}
+os.mkdir("results")
+unchecked = sys.modules["swarm.dropin.lanes.counts"].POOLS.unchecked
+was_offered = False
+with multiprocessing.Pool(2) as pool:
+    for start in itertools.count(step=40):
+        for _ in pool.imap(f, range(start, start + 40)):
+            was_offered |= bool(unchecked)
+        if was_offered and not unchecked:
+            break
+"""
+    output, messages = run(caller, source, "--with-local", "--files", "results")
+    numbers = sorted(output.split())
+    assert numbers == take_results(caller)["log"] == sorted(map(str, range(len(numbers))))
+    assert messages.count("Workers give other results for") == bool(difference), messages
+    assert difference is None or difference in messages
+
+
 def test_calls_that_update_one_database_lose_no_update(caller):
     source = """
 import sqlite3

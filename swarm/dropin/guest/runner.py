@@ -32,6 +32,7 @@ from swarm.dropin.guest.layers import check_global as check_global  # noqa: PLC0
 from swarm.dropin.guest.layers import import_submodule as import_submodule  # noqa: PLC0414
 from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
+from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.witness import get_witness
 from swarm.functions.guest import get_view
 from swarm.process.platform import open_write_counter
@@ -123,6 +124,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     limit_s: float | None,
     updates: Sequence[Source] = (),
     witnessed: tuple[bytes, int, bool, str, int] | None = None,
+    reports_randomness: bool = False,
     **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
@@ -140,6 +142,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
         updates: The changes to the shared files since their snapshot.
         witnessed: On the local swarm, the arguments of ``get_witness``, and the task's job and number.
+        reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     _check_task(calls, later_options)
@@ -152,12 +155,17 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
     with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
         group = _Group(parts, limit_s, count_written)
+        randomness = Randomness(is_wanted=reports_randomness)
         for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
             if index and not group.prepare_next():
                 break
             try:
                 function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
-                with watch_call(index, (function, args, kwargs)), (scope or contextlib.nullcontext)():
+                with (
+                    watch_call(index, (function, args, kwargs)),
+                    randomness.watch(),
+                    (scope or contextlib.nullcontext)(),
+                ):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
                     value = None if is_initializer else pack(value)
@@ -172,7 +180,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 group.results.append({ERROR: describe_error(exc, is_sent=group.is_sent)})
                 if not group.is_sent:  # if a later call crashed, this one would run again
                     break
-    return group.results
+    return [*group.results, *randomness.list_verdicts()]
 
 
 def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:

@@ -107,6 +107,10 @@ class Lane(abc.ABC):
         """Give up a group without calling its ``finish``, and return whether another lane may now run it."""
         return False
 
+    def watch(self, _group: Group, finish: Finish, /) -> Finish:
+        """Note a group that the own lane is starting, and return the function that must get its outcome."""
+        return finish
+
     def connect(self) -> None:  # noqa: B027 -- this and the following are optional
         """Begin to look for processes, without waiting. This is called once they would help."""
 

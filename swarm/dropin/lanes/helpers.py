@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import functools
+import math
 import queue
 import threading
 import time
@@ -27,6 +28,7 @@ from swarm.pool.processes import BROKER
 
 if TYPE_CHECKING:
     from swarm.dropin.lanes.earlier import EarlierResults
+    from swarm.dropin.lanes.sampler import Sampler
     from swarm.dropin.lanes.sending import Sender
     from swarm.dropin.lanes.shipment import Shipment
 
@@ -84,6 +86,7 @@ class HelperLane(Lane):
         self._thread: threading.Thread | None = None
         self._connected: Final[Future[Sender]] = Future()
         self._sender: Sender | None = None
+        self._sampler: Sampler | None = None
         self._is_ready = False
         self._closed: Final = threading.Event()
         #: The last chunk that was submitted before the shared files were listed.
@@ -122,6 +125,9 @@ class HelperLane(Lane):
             self._offers[group] = _Offer(finish)
         self._unsent.put(group)
 
+    def watch(self, group: Group, finish: Finish) -> Finish:
+        return finish if self._sampler is None else self._sampler.watch(group, finish)
+
     def cancel(self, group: Group) -> None:
         offer = self._offers.get(group)
         if offer is not None and self.take_back(group):
@@ -155,7 +161,7 @@ class HelperLane(Lane):
         self._closed.set()
         self._unsent.put(None)
         if self._sender is not None:
-            self._sender.dispatcher.close()
+            self._sender.lane.close()
 
     def abort(self) -> None:
         for group, offer in list(self._offers.items()):
@@ -191,6 +197,7 @@ class HelperLane(Lane):
         try:
             sender = self._open()
             self._connected.set_result(sender)
+            self._sampler = load("swarm.dropin.lanes.sampler").Sampler(sender)
             _threads.add(threading.current_thread())
             sender.count_processes()
             self._is_ready = True
@@ -203,8 +210,8 @@ class HelperLane(Lane):
             self._stop(exc)
         if self._sender is not None:
             self._sender.release()
-            self._sender.dispatcher.close()
-            self._sender.dispatcher.wait()
+            self._sender.lane.close()
+            self._sender.lane.wait()
 
     def _open(self) -> Sender:
         if BROKER:
@@ -251,6 +258,8 @@ class HelperLane(Lane):
             NOTICES.add(explain_error(f"{group.name}()", exc))
             raise _Explained from exc
         sender.share([first.context.function, *(part for call in group.calls for part in call.parts)])
+        assert self._sampler is not None  # noqa: S101 -- the job is open
+        self._sampler.consider(first, shipment, self._listed_chunk if first.map_key is None else math.inf)
         self._start(sender, group, shipment)
 
     def _start(self, sender: Sender, group: Group, shipment: Shipment) -> None:

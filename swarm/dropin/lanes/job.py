@@ -7,8 +7,9 @@ import itertools
 import math
 import threading
 import time
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -23,8 +24,10 @@ from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
 from swarm.dropin.lanes.routes import Outcomes, PickledRoute, SentPickledRoute
+from swarm.dropin.lanes.shipment import Shipment
 from swarm.dropin.lanes.tasks import draft_group
 from swarm.dropin.notices import NOTICES, explain_stay
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
@@ -79,6 +82,7 @@ class JobLane(Lane):
         self._lock: Final = threading.RLock()
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
+        self._aside: Final[set[PendingCall]] = set()
 
     @property
     def size(self) -> int:
@@ -107,6 +111,34 @@ class JobLane(Lane):
             attempts = _Attempts(group, finish)
             self._send(attempts)
             self._running[group] = attempts
+
+    def run_aside(self, calls: list[Call], shipment: Shipment, options: Mapping[str, Any]) -> Callable[[], Outcomes]:
+        """Start a task that the program and the journal never see. Closing the lane cancels it.
+
+        Returns:
+            A function that waits for its outcomes. It raises ``NeedsThisMachine`` if the worker has lacked something.
+        """
+        assert calls[0].context.function is not None  # noqa: S101
+        draft = draft_group(calls[0].context.function, shipment, calls, None, **options)
+        route = draft.route
+        assert isinstance(route, PickledRoute)  # noqa: S101
+        future: CallFuture[Result] = CallFuture()
+        task = PendingCall(next(self._numbers), draft.definition, route, draft, future)
+        with self._lock:
+            self._dispatcher.add(task, wait_s=0)
+            self._aside.add(task)
+
+        def wait() -> Outcomes:
+            try:
+                result = future.result()
+            finally:
+                with self._lock:
+                    self._aside.discard(task)
+            if route.find_missed_variable(result) or route.find_gap(result):
+                raise NeedsThisMachine
+            return Outcomes(route, result, self._place.stream)
+
+        return wait
 
     def cancel(self, group: Group) -> None:
         with self._lock:
@@ -159,7 +191,10 @@ class JobLane(Lane):
                     self._send(by_task[task], avoids=slow)
 
     def close(self) -> None:
-        self._dispatcher.close()
+        with self._lock:
+            for task in list(self._aside):
+                self._dispatcher.cancel(task)
+            self._dispatcher.close()
 
     def abort(self) -> None:
         self._dispatcher.abort()

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from swarm.api.results import Result
 from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
-from swarm.content.layout import Layout
+from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.files.changes import Changes, Written, check_count
@@ -124,6 +124,11 @@ class Returned:
                     name = escape_line(show_path(Path(path)))
                     return Obstacle(f"it updates a file that a call here may be updating:\n{name}", is_conflict=True)
         return None
+
+    def list_files(self, index: int) -> list[Stored]:
+        """Return the shared files that a call has written as a whole."""
+        changes = (change for change in self._changes.get(index + 1, ()) if change.entry.action is Action.FILE)
+        return [change for change in changes if find_root(change.entry.path, self._layout.shared)]
 
     def apply(self, index: int, function: str, author: Author) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""

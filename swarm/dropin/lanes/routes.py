@@ -14,6 +14,7 @@ from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.dropin_format import ERROR
+from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
@@ -142,7 +143,7 @@ class Outcomes:
         if gaps is not None and not (author.is_reused and author.history.has_applied(author.call)):
             # A pickle may name one of the call's files, so it is loaded only after those.
             if not (self._route.may_pickle and self.has_value(index)):
-                outcome = self._unpack(index)
+                outcome = self.peek(index)
             self._check(gaps, index, outcome)
         failure = None
         if self._files is not None:
@@ -152,7 +153,7 @@ class Outcomes:
                 failure = exc.with_traceback(None)
         if self._output is not None:
             self._output.write(index)
-        is_success, value = outcome or self._unpack(index)
+        is_success, value = outcome or self.peek(index)
         if failure is not None:
             failure.__context__ = self._error
             failure.__suppress_context__ = False
@@ -181,7 +182,11 @@ class Outcomes:
             gaps.report(self._route.name, gap)
             raise NeedsThisMachine
 
-    def _unpack(self, index: int) -> tuple[bool, Any]:
+    def list_files(self, index: int) -> list[Stored]:
+        return [] if self._files is None else self._files.list_files(index)
+
+    def peek(self, index: int) -> tuple[bool, Any]:
+        """Return the same as ``read``, without writing the call's output and files."""
         if self._error is not None:
             return False, self._error
         try:

@@ -17,7 +17,12 @@ __all__: list[str] = []
 
 
 def draft_group(
-    function: Part, shipment: Shipment, calls: Sequence[Call], limit_s: float | None, task: TaskKey = ("", 0)
+    function: Part,
+    shipment: Shipment,
+    calls: Sequence[Call],
+    limit_s: float | None,
+    task: TaskKey = ("", 0),
+    **options: object,
 ) -> Draft:
     """Return the task for some calls. Without any, it calls the function once, without arguments."""
     parts, rows = index_parts(function, calls)
@@ -26,7 +31,6 @@ def draft_group(
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
     args = (sources, data, shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
-    options: dict[str, object] = {}
     if shipment.updates:
         options["updates"] = shipment.updates
     if shipment.witness is not None:

@@ -7,7 +7,8 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from swarm.dropin.lanes.counts import Pools, Work
-from swarm.formatting.counts import number_of
+from swarm.dropin.notices import wrap_notice
+from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 
 __all__: list[str] = []
@@ -58,6 +59,8 @@ def describe_run(
     if own.calls and sent.calls and not totals.is_local:
         others = number_of(totals.machines, "other machine")
         summary = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}.\nThey took {times}"
+        if names := [f"{name}()" for name in sorted(pools.unchecked)]:
+            summary += "\n" + wrap_notice(f"The workers' results were not compared with yours for {list_names(names)}.")
     else:
         summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
     # A resumed run makes only the calls that remain, and python would not use this machine any better.

@@ -1,0 +1,3 @@
+"""The comparison of a call's results here and on a worker. ``docs/reference/placement.md`` has the rules."""
+
+__all__: list[str] = []

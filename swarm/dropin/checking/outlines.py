@@ -1,0 +1,138 @@
+"""Outlines of results: plain copies of their first parts, which the program cannot change afterwards."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import enum
+import itertools
+import numbers
+import reprlib
+from collections.abc import Iterable, Mapping
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
+
+__all__: list[str] = []
+
+#: Of a text or a file, only this much is compared.
+MAX_TEXT_BYTES: Final = 100_000
+_MAX_PARTS: Final = 5000
+_MAX_ELEMENTS: Final = 100_000
+_MAX_DEPTH: Final = 8
+#: The members of a larger dictionary or tuple are probably all of one kind.
+_MAX_FIELDS: Final = 8
+
+
+class Container(NamedTuple):
+    """The outlines of a value's members, by a label such as ``['name']``.
+
+    Attributes:
+        summary: Stands for the members when two containers have different labels.
+        is_record: Each member has a meaning of its own.
+    """
+
+    members: dict[str, Outline]
+    summary: str
+    is_record: bool
+
+
+class Array(NamedTuple):
+    """The first elements of a NumPy array of numbers."""
+
+    shape: tuple[int, ...]
+    elements: Any
+
+
+class Binary(NamedTuple):
+    """Data that is not text. Its bytes may depend on a date, a compressor or rounding, so only its size is kept."""
+
+    size_bytes: int
+
+
+Outline = Container | Array | Binary | bool | int | float | str | None
+
+
+def outline_value(value: object) -> Outline:
+    return _Builder().build(value, _MAX_DEPTH)
+
+
+def outline_data(start: bytes, size_bytes: int) -> Outline:
+    """Return the outline of a file or of some bytes, given their first ``MAX_TEXT_BYTES``."""
+    if size_bytes > len(start):
+        start = start.rpartition(b"\n")[0]
+    try:
+        text = start.decode()
+    except UnicodeDecodeError:
+        return Binary(size_bytes)
+    return Binary(size_bytes) if "\0" in text else outline_value(text)
+
+
+class _Builder:
+    def __init__(self) -> None:
+        self._parts_left = _MAX_PARTS
+        self._elements_left = _MAX_ELEMENTS
+
+    def build(self, value: Any, depth: int) -> Outline:
+        self._parts_left -= 1
+        library = type(value).__module__.partition(".")[0]
+        if library == "numpy" and hasattr(value, "dtype"):
+            return self._build_array(value, depth)
+        if isinstance(value, enum.Enum | PurePath | complex | datetime.date | datetime.time | datetime.timedelta):
+            return str(value)
+        if value is None or isinstance(value, int):
+            return value
+        if isinstance(value, numbers.Real | decimal.Decimal):
+            return float(value)
+        if isinstance(value, str):
+            return self._build_text(value[:MAX_TEXT_BYTES])
+        if isinstance(value, bytes | bytearray):
+            return outline_data(bytes(value[:MAX_TEXT_BYTES]), len(value))
+        if library == "pandas" and hasattr(value, "to_numpy"):
+            is_table = hasattr(value, "columns")
+            value = dict(itertools.islice(value.items(), _MAX_PARTS)) if is_table else value.to_numpy()
+            return self.build(value, depth)
+        return self._build_members(value, depth - 1) if depth else type(value).__name__
+
+    def _build_array(self, array: Any, depth: int) -> Outline:
+        if not array.ndim:
+            item = array.item()
+            return str(item) if type(item).__module__ == "numpy" else self.build(item, depth)  # a long double stays one
+        if array.dtype.kind not in "biufc":
+            return self.build(array.flat[:_MAX_PARTS].tolist(), depth)
+        elements = array.flat[: self._elements_left]  # this is a copy
+        self._elements_left -= elements.size
+        return Array(array.shape, elements.ravel())
+
+    def _build_text(self, text: str) -> Outline:
+        lines = text.splitlines()
+        if len(lines) < 2:
+            return text
+        members: dict[str, Outline] = {f", line {number}": line for number, line in enumerate(lines, 1)}
+        return Container(members, f"{len(lines):,} lines", is_record=False)
+
+    def _build_members(self, value: Any, depth: int) -> Outline:
+        if isinstance(value, tuple) and hasattr(value, "_fields"):
+            return self._collect(((f".{name}", one) for name, one in zip(value._fields, value, strict=True)), depth)
+        if isinstance(value, Mapping):
+            return self._collect(((f"[{_show_key(key)}]", one) for key, one in value.items()), depth)
+        if isinstance(value, set | frozenset):
+            value = sorted(map(_show_key, value)) if len(value) <= _MAX_PARTS else [len(value)]
+        if isinstance(value, list | tuple):
+            container = self._collect(((f"[{index}]", one) for index, one in enumerate(value)), depth)
+            is_record = container.is_record and isinstance(value, tuple)
+            return Container(container.members, f"{len(value):,} items", is_record)
+        # Private attributes are often caches, which depend on how the value has travelled.
+        attributes = getattr(value, "__dict__", {}).items()
+        return self._collect(((f".{name}", one) for name, one in attributes if not name.startswith("_")), depth)
+
+    def _collect(self, items: Iterable[tuple[str, Any]], depth: int) -> Container:
+        members = {}
+        for label, member in items:
+            if self._parts_left <= 0:
+                break
+            members[label] = self.build(member, depth)
+        return Container(members, " ".join(sorted(members)), is_record=len(members) <= _MAX_FIELDS)
+
+
+def _show_key(key: object) -> str:
+    return repr(key) if isinstance(key, str | int) else reprlib.repr(key)
