@@ -219,7 +219,7 @@ with multiprocessing.Pool(2) as pool:
     output, messages = run(caller, source, "--with-local", "--files", "results")
     numbers = sorted(output.split())
     assert numbers == take_results(caller)["log"] == sorted(map(str, range(len(numbers))))
-    assert messages.count("Workers give other results for") == bool(difference), messages
+    assert messages.count("gives different results on workers") == bool(difference), messages
     assert difference is None or difference in messages
 
 

@@ -25,9 +25,13 @@ _MIN_SIZE_BYTES: Final = 100
 _MAX_EXAMINED_ELEMENTS: Final = 100
 _DAY_S: Final = 86_400
 _NUMBER: Final = re.compile(r"(-?\d+(?:\.\d+)?(?:[eE][-+]?\d{1,3})?)")
-_TIME_OF_DAY: Final = re.compile(r"\d:\d\d")
-#: A label that names a measurement of the machine.
-_MEASUREMENT: Final = re.compile(r"(?i)(time|elapsed|duration|seconds|_sec|_m?s|took|memory|rss|pid)\W*$")
+_TIME_OF_DAY: Final = re.compile(r"(?<!\d)\d\d?:\d\d(:\d\d(\.\d+)?)?(?!\d)")
+#: A path that ends with the name of a measurement of the machine, or that leads into several.
+_MEASUREMENT: Final = re.compile(
+    r"(?i)(?<![a-z])((run|wall|cpu)?time|elapsed|duration|seconds|secs?|(?<=_)m?s|took|memory|pid)\W*$|timing"
+)
+#: A number with this many decimals may have been rounded the other way for printing.
+_ROUNDED_DECIMALS: Final = 3
 
 
 class Run(NamedTuple):
@@ -51,31 +55,39 @@ class Comparison:
 
     Args:
         process_ids: Those of the program and its processes.
-        is_random: The call draws numbers that it has not seeded. Some of many such values agree by chance, so if a
-            list or a large dictionary varies anywhere, all of it is ignored.
+        is_random: The call is known to draw numbers that it has not seeded.
+
+    Attributes:
+        is_random: Also true if a part other than a time varies. Some of many random values agree by chance, so if a
+            list or a large dictionary then varies anywhere, all of it is ignored.
     """
 
     def __init__(self, here: Run, there: Sequence[Run], process_ids: Collection[int], *, is_random: bool) -> None:
+        self.is_random = is_random
         self._here: Final = here
         self._there: Final = there
         self._process_ids: Final = process_ids
-        self._is_random: Final = is_random
-        self._host: Final = re.compile(rf"(?i)(?<![a-z0-9]){re.escape(socket.gethostname().partition('.')[0])}\b")
-
-    def list_differences(self) -> list[Difference]:
-        return list(filter(None, self._walk("", self._here.outline, [run.outline for run in self._there])))
+        host = re.escape(socket.gethostname().partition(".")[0])
+        self._hosts: Final = re.compile(rf"(?i)(?<![a-z0-9])({host}|sandbox)(?![a-z0-9])(\.[\w-]+)*")
+        self.differences: Final = list(filter(None, self._walk("", here.outline, [run.outline for run in there])))
 
     def _walk(self, path: str, here: Outline, there: Sequence[Any]) -> Iterator[Difference | None]:
         """Yield the differences, and None for each part that varies between the workers' runs."""
+        if _MEASUREMENT.search(path):
+            return
         if isinstance(here, Container) and all(_has_same_labels(here, other) for other in there):
             found: list[Difference | None] = []
             for label, member in here.members.items():
                 found += self._walk(path + label, member, [other.members[label] for other in there])
-            yield from [None] if None in found and self._is_random and not here.is_record else found
-        elif not all(_agree(there[0], other) for other in there[1:]):
-            yield None
-        elif not _MEASUREMENT.search(path):
+            yield from [None] if None in found and self.is_random and not here.is_record else found
+        elif all(_agree(there[0], other) for other in there[1:]):
             yield from itertools.islice(self._compare(path, here, there[0]), 1)
+        else:
+            self.is_random |= not all(map(self._may_be_time, there))
+            yield None
+
+    def _may_be_time(self, value: Outline) -> bool:
+        return isinstance(value, float) and (0 < value < max(run.took_s for run in self._there) or _is_timestamp(value))
 
     def _compare(self, path: str, here: Outline, there: Outline) -> Iterator[Difference]:
         if isinstance(here, Array) and isinstance(there, Array) and here.shape == there.shape:
@@ -103,9 +115,7 @@ class Comparison:
         return bool(here == there)
 
     def _is_text_explained(self, here: str, there: str) -> bool:
-        if self._host.search(here) or _TIME_OF_DAY.search(here):
-            return True
-        own, other = _NUMBER.split(here), _NUMBER.split(there)
+        own, other = (_NUMBER.split(self._hosts.sub("", _TIME_OF_DAY.sub("", text))) for text in (here, there))
         # Numbers have the odd indexes.
         return own[::2] == other[::2] and all(map(self._is_number_explained, own[1::2], other[1::2]))
 
@@ -116,31 +126,34 @@ class Comparison:
         are_integers = here.lstrip("-").isdigit() and there.lstrip("-").isdigit()
         if not are_integers and math.isclose(own, other, rel_tol=_ROUNDING, abs_tol=_ZERO):
             return True
+        decimals = len(here.partition(".")[2])
+        if decimals >= _ROUNDED_DECIMALS and abs(own - other) < 1.5 * 10**-decimals:
+            return True
         if abs(own) in self._process_ids or _is_timestamp(own):
             return True
         # A worker's time may include its imports.
         own_s = self._here.took_s
-        return _is_duration(here, own_s / 2, own_s) and _is_duration(there, 0, self._there[0].took_s)
+        return _is_duration(here, own_s / 2, own_s) and _is_duration(there, own_s / 4, self._there[0].took_s)
 
 
 def _has_same_labels(here: Container, there: Outline) -> bool:
     return isinstance(there, Container) and (here.summary, here.members.keys()) == (there.summary, there.members.keys())
 
 
-def _agree(first: Outline, second: Outline) -> bool:
+def _agree(first: Any, second: Any) -> bool:
+    if type(first) is not type(second):
+        return False
     if isinstance(first, Container):
-        return _has_same_labels(first, second) and all(
-            _agree(member, second.members[label])  # type: ignore[union-attr]
-            for label, member in first.members.items()
-        )
-    if isinstance(first, Array) or isinstance(second, Array):
-        if not (isinstance(first, Array) and isinstance(second, Array) and first.shape == second.shape):
-            return False
-        is_comparable = first.elements.size == second.elements.size
+        pairs = ((member, second.members[label]) for label, member in first.members.items())
+        return _has_same_labels(first, second) and all(itertools.starmap(_agree, pairs))
+    if isinstance(first, Array):
+        is_comparable = (first.shape, first.elements.size) == (second.shape, second.elements.size)
         return is_comparable and not _find_distant(first.elements, second.elements, _AGREEMENT).size
-    if isinstance(first, float) and isinstance(second, float):
+    if isinstance(first, float):
         return math.isclose(first, second, rel_tol=_AGREEMENT) or (math.isnan(first) and math.isnan(second))
-    return first == second
+    if isinstance(first, str):
+        return _TIME_OF_DAY.sub("", first) == _TIME_OF_DAY.sub("", second)
+    return bool(first == second)
 
 
 def _find_distant(first: Any, second: Any, tolerance: float) -> Any:
@@ -161,8 +174,10 @@ def _is_timestamp(number: float) -> bool:
 
 def _is_duration(number: str, min_s: float, max_s: float) -> bool:
     """Return whether a number may be a time within some limits, rounded, in seconds or milliseconds."""
-    decimals = number.partition(".")[2]
-    margin = 0 if number in ("0", "1") else 0.5 * 10 ** -len(decimals)  # those are more often counts
+    decimals = len(number.partition(".")[2])
+    if number in ("0", "1") or decimals > _ROUNDED_DECIMALS:  # these are more often counts, and exact times vary
+        return False
+    margin = 0.5 * 10**-decimals
     return any(min_s * unit - margin <= float(number) <= max_s * unit + margin for unit in (1, 1000))
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import array
+import collections
 import datetime
 import decimal
 import enum
-import itertools
 import numbers
 import reprlib
 from collections.abc import Iterable, Mapping
@@ -88,27 +89,36 @@ class _Builder:
         if isinstance(value, bytes | bytearray):
             return outline_data(bytes(value[:MAX_TEXT_BYTES]), len(value))
         if library == "pandas" and hasattr(value, "to_numpy"):
-            is_table = hasattr(value, "columns")
-            value = dict(itertools.islice(value.items(), _MAX_PARTS)) if is_table else value.to_numpy()
-            return self.build(value, depth)
+            return self._build_table(value, depth)
         return self._build_members(value, depth - 1) if depth else type(value).__name__
 
-    def _build_array(self, array: Any, depth: int) -> Outline:
-        if not array.ndim:
-            item = array.item()
+    def _build_table(self, table: Any, depth: int) -> Outline:
+        """Return the outline of a pandas object, without its index."""
+        if hasattr(table, "columns"):
+            return self._collect(((f"[{_show_key(name)}]", column) for name, column in table.items()), depth)
+        if not hasattr(table, "__len__"):
+            return str(table)
+        rows = getattr(table, "iloc", table)[: max(1, self._parts_left)]  # converting all of them could take seconds
+        return self.build(rows.to_numpy(), depth)
+
+    def _build_array(self, value: Any, depth: int) -> Outline:
+        if hasattr(value, "filled"):  # it is masked
+            return self._build_array(value.ravel()[:_MAX_ELEMENTS].filled(), depth)
+        if not value.ndim:
+            item = value.item()
             return str(item) if type(item).__module__ == "numpy" else self.build(item, depth)  # a long double stays one
-        if array.dtype.kind not in "biufc":
-            return self.build(array.flat[:_MAX_PARTS].tolist(), depth)
-        elements = array.flat[: self._elements_left]  # this is a copy
+        if value.dtype.kind not in "biufc":
+            return self.build(value.flat[:_MAX_PARTS].tolist(), depth)
+        elements = value.flat[: self._elements_left]  # this is a copy
         self._elements_left -= elements.size
-        return Array(array.shape, elements.ravel())
+        return Array(value.shape, elements.ravel())
 
     def _build_text(self, text: str) -> Outline:
         lines = text.splitlines()
         if len(lines) < 2:
             return text
-        members: dict[str, Outline] = {f", line {number}": line for number, line in enumerate(lines, 1)}
-        return Container(members, f"{len(lines):,} lines", is_record=False)
+        labelled = ((f", line {number}", line) for number, line in enumerate(lines, 1))
+        return Container(self._collect(labelled, 0).members, f"{len(lines):,} lines", is_record=False)
 
     def _build_members(self, value: Any, depth: int) -> Outline:
         if isinstance(value, tuple) and hasattr(value, "_fields"):
@@ -117,13 +127,13 @@ class _Builder:
             return self._collect(((f"[{_show_key(key)}]", one) for key, one in value.items()), depth)
         if isinstance(value, set | frozenset):
             value = sorted(map(_show_key, value)) if len(value) <= _MAX_PARTS else [len(value)]
-        if isinstance(value, list | tuple):
+        if isinstance(value, list | tuple | collections.deque | array.array):
             container = self._collect(((f"[{index}]", one) for index, one in enumerate(value)), depth)
             is_record = container.is_record and isinstance(value, tuple)
             return Container(container.members, f"{len(value):,} items", is_record)
         # Private attributes are often caches, which depend on how the value has travelled.
-        attributes = getattr(value, "__dict__", {}).items()
-        return self._collect(((f".{name}", one) for name, one in attributes if not name.startswith("_")), depth)
+        names = [*getattr(value, "__dict__", ()), *getattr(type(value), "__slots__", ())]
+        return self._collect(((f".{name}", getattr(value, name, None)) for name in names if name[0] != "_"), depth)
 
     def _collect(self, items: Iterable[tuple[str, Any]], depth: int) -> Container:
         members = {}

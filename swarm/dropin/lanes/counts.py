@@ -42,12 +42,14 @@ class Pools:
         own_processes: The size of the last one's own lane.
         waited_s: The time for which they have had unfinished calls while ``--with-local`` could have been used.
         unchecked: The functions that both lanes have had, but whose results have not been compared.
+        differing: Those whose results on workers have turned out to differ.
     """
 
     count: int = 0
     own_processes: int = 0
     waited_s: float = 0.0
     unchecked: set[str] = attrs.field(factory=set)
+    differing: set[str] = attrs.field(factory=set)
 
 
 POOLS: Final = Pools()

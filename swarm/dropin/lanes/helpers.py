@@ -18,6 +18,7 @@ import attrs
 
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call, Receiver
+from swarm.dropin.lanes.counts import POOLS
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES, explain_error
@@ -105,7 +106,7 @@ class HelperLane(Lane):
         return _SENDING_FACTOR * self.program.digest_s
 
     def accepts(self, call: Call) -> bool:
-        if call.is_staying or not call.is_prepared:
+        if call.is_staying or not call.is_prepared or call.context.name in POOLS.differing:
             return False
         return self._sender is None or self._sender.lane.accepts(call)
 
@@ -258,9 +259,9 @@ class HelperLane(Lane):
             NOTICES.add(explain_error(f"{group.name}()", exc))
             raise _Explained from exc
         sender.share([first.context.function, *(part for call in group.calls for part in call.parts)])
+        self._start(sender, group, shipment)
         assert self._sampler is not None  # noqa: S101 -- the job is open
         self._sampler.consider(first, shipment, self._listed_chunk if first.map_key is None else math.inf)
-        self._start(sender, group, shipment)
 
     def _start(self, sender: Sender, group: Group, shipment: Shipment) -> None:
         is_isolated = sender.are_workers_isolated

@@ -82,7 +82,7 @@ class JobLane(Lane):
         self._lock: Final = threading.RLock()
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
-        self._aside: Final[set[PendingCall]] = set()
+        self._samples: Final[set[PendingCall]] = set()
 
     @property
     def size(self) -> int:
@@ -112,7 +112,7 @@ class JobLane(Lane):
             self._send(attempts)
             self._running[group] = attempts
 
-    def run_aside(self, calls: list[Call], shipment: Shipment, options: Mapping[str, Any]) -> Callable[[], Outcomes]:
+    def run_sample(self, calls: list[Call], shipment: Shipment, options: Mapping[str, Any]) -> Callable[[], Outcomes]:
         """Start a task that the program and the journal never see. Closing the lane cancels it.
 
         Returns:
@@ -126,14 +126,14 @@ class JobLane(Lane):
         task = PendingCall(next(self._numbers), draft.definition, route, draft, future)
         with self._lock:
             self._dispatcher.add(task, wait_s=0)
-            self._aside.add(task)
+            self._samples.add(task)
 
         def wait() -> Outcomes:
             try:
                 result = future.result()
             finally:
                 with self._lock:
-                    self._aside.discard(task)
+                    self._samples.discard(task)
             if route.find_missed_variable(result) or route.find_gap(result):
                 raise NeedsThisMachine
             return Outcomes(route, result, self._place.stream)
@@ -192,7 +192,7 @@ class JobLane(Lane):
 
     def close(self) -> None:
         with self._lock:
-            for task in list(self._aside):
+            for task in list(self._samples):
                 self._dispatcher.cancel(task)
             self._dispatcher.close()
 

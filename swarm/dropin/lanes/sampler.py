@@ -126,7 +126,7 @@ class Sampler:
         return record_and_finish
 
     def consider(self, call: Call, shipment: Shipment, last_chunk: float) -> None:
-        """Start a sample if one is due. Call this in the sender's thread, before a call is given to the workers."""
+        """Start a sample if one is due. Call this in the sender's thread, after a call has gone to the workers."""
         name = call.context.name
         evidence = _evidence[name]
         if evidence.is_decided:
@@ -180,7 +180,7 @@ class Sampler:
         evidence.is_decided = True
         POOLS.unchecked.discard(name)
         if differences:
-            self._sender.stop_offering(name)
+            POOLS.differing.add(name)
             NOTICES.add(_describe(name, differences[0]))
 
     def _compare(
@@ -188,18 +188,20 @@ class Sampler:
     ) -> tuple[list[Difference], bool]:
         """Return the confirmed differences, and whether the call draws numbers that it has not seeded."""
         copies = [_read_copy(first(), 0)]
-        if not _list_differences(own, copies, is_random=False):
+        if not _compare_runs(own, copies, is_random=False).differences:
             return [], False
         # What differs between two runs in one process depends on earlier calls, as it does on the own lane.
         outcomes = self._send([own.call, own.call], _in_new_process(shipment), reports_randomness=True)()
         copies += (_read_copy(outcomes, 0), _read_copy(outcomes, 1))
-        is_random = outcomes.peek(2)[1] is not False
-        return _list_differences(own, copies, is_random=is_random), is_random
+        state = own.call.context.globals.state
+        has_generator = bool(state.generators) or "Random" in state.names  # the worker does not observe those
+        comparison = _compare_runs(own, copies, is_random=has_generator or outcomes.peek(2)[1] is not False)
+        return comparison.differences, comparison.is_random
 
     def _send(self, calls: list[Call], shipment: Shipment, **options: object) -> Callable[[], Outcomes]:
         # A pickle could act on this machine, as the own call's result may do.
         route = attrs.evolve(shipment.route, may_pickle=False)  # type: ignore[call-arg]
-        return self._sender.lane.run_aside(calls, self._sender.isolate(attrs.evolve(shipment, route=route)), options)
+        return self._sender.lane.run_sample(calls, self._sender.isolate(attrs.evolve(shipment, route=route)), options)
 
 
 def _is_alike(first: Call, second: Call) -> bool:
@@ -247,7 +249,7 @@ def _outline_file(change: Stored) -> Outline:
     return outline_data(next(change.read(), b"")[:MAX_TEXT_BYTES], change.entry.size_bytes)
 
 
-def _list_differences(own: _OwnCall, copies: list[_Copy], *, is_random: bool) -> list[Difference]:
+def _compare_runs(own: _OwnCall, copies: list[_Copy], *, is_random: bool) -> Comparison:
     assert own.result is not None  # noqa: S101
     here = own.result.result()
     files = _read_own_files(own, (path for path in copies[0].files if all(path in one.files for one in copies)))
@@ -258,11 +260,11 @@ def _list_differences(own: _OwnCall, copies: list[_Copy], *, is_random: bool) ->
 
     runs = [Run(combine(one.value, one.files), one.took_s) for one in copies]
     own_run = Run(combine(here.outline, files), here.took_s)
-    return Comparison(own_run, runs, own.process_ids, is_random=is_random).list_differences()
+    return Comparison(own_run, runs, own.process_ids, is_random=is_random)
 
 
 def _read_own_files(own: _OwnCall, paths: Iterable[str]) -> dict[str, Outline]:
-    """Return the outlines of those of some files that were last changed while a call ran."""
+    """Return the outlines of the files that were last changed while a call ran."""
     outlines = {}
     for path in paths:
         with contextlib.suppress(OSError):
@@ -278,7 +280,7 @@ def _read_own_files(own: _OwnCall, paths: Iterable[str]) -> dict[str, Outline]:
 def _describe(function: str, difference: Difference) -> str:
     here, there = _shorten(difference.here, difference.there)
     lines = (
-        wrap_notice(f"Workers give other results for {function}() than this machine. In one call,"),
+        wrap_notice(f"{function}() gives different results on workers. In one call,"),
         escape_line(f"{difference.path}{difference.element}"[:200]) + " is",
         f"  here:        {escape_line(here)}",
         f"  on a worker: {escape_line(there)}",

@@ -158,10 +158,6 @@ class Sender:
         labels = (*shipment.route.labels, ISOLATED_LABEL)
         return attrs.evolve(shipment, route=attrs.evolve(shipment.route, labels=labels))
 
-    def stop_offering(self, function: str) -> None:
-        if self.place.gaps is not None:
-            self.place.gaps.stopped.add(function)
-
     def list_files_again(self) -> None:
         if self._tracker is not None:
             self._tracker.request_listing()

@@ -60,7 +60,7 @@ def describe_run(
         others = number_of(totals.machines, "other machine")
         summary = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}.\nThey took {times}"
         if names := [f"{name}()" for name in sorted(pools.unchecked)]:
-            summary += "\n" + wrap_notice(f"The workers' results were not compared with yours for {list_names(names)}.")
+            summary += "\n" + wrap_notice(f"Results of {list_names(names)} were not compared between machines.")
     else:
         summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
     # A resumed run makes only the calls that remain, and python would not use this machine any better.

@@ -278,7 +278,7 @@ class History:
         """Return whether a file has an append that was about to go to an offset.
 
         The own lane appends at any time, so it may have got there first. If the run was killed before it could confirm
-        the append, equal bytes may also be those of another call. A repeated line is then better than a missing one.
+        the append, equal lines may be those of another call. They count only if they occur once, and the file is named.
         """
         entry = change.entry
         if not self._has_own_tasks or entry.size_bytes > _NEARBY_BYTES:
@@ -291,7 +291,7 @@ class History:
         if is_confirmed or not is_found:
             return is_found
         self.unconfirmed.add(entry.raw_path)
-        return nearby.count(content) == 1
+        return (b"\n" + nearby).count(b"\n" + content) == 1 == nearby.count(content)
 
     def _complete_interrupted(self) -> None:
         """Record the versions that the previous run was writing when it was killed."""

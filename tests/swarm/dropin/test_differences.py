@@ -21,7 +21,7 @@ PID = 4711
 Point = collections.namedtuple("Point", "x y")
 
 
-@dataclasses.dataclass
+@dataclasses.dataclass(slots=True)
 class Fit:
     slope: float
     _cache: object = None
@@ -29,7 +29,7 @@ class Fit:
 
 def compare(here, *there, is_random=False):
     runs = [Run(outline_value(value), 0.5) for value in (here, *there)]
-    found = Comparison(runs[0], runs[1:], {PID}, is_random=is_random).list_differences()
+    found = Comparison(runs[0], runs[1:], {PID}, is_random=is_random).differences
     return [f"{one.path}{one.element}: {one.here} {one.there}" for one in found]
 
 
@@ -38,6 +38,10 @@ def compare(here, *there, is_random=False):
     [
         (1.62, 9.80665, ": 1.62 9.80665"),
         (1, 0, ": 1 0"),
+        (300, 7, ": 300 7"),
+        ({"lifetime": 2.0}, {"lifetime": 3.0}, "['lifetime']: 2.0 3.0"),
+        ("09:30 chr1:1000 5.5", "09:30 chr1:1000 7.5", ": '09:30 chr1:1000 5.5' '09:30 chr1:1000 7.5'"),
+        (np.ma.array([1, 2], mask=[1, 0]), np.ma.array([1, 3], mask=[1, 0]), ".flat[1]: 2 3"),
         (10**30, 10**30 + 1, f": {10**30} {10**30 + 1}"),
         (math.nan, 0.0, ": nan 0.0"),
         ((256, 256), "skipped", ": 2 items 'skipped'"),
@@ -65,6 +69,7 @@ def test_a_part_on_which_the_workers_agree_is_a_difference(here, there, expected
         pytest.param(3e-17, -1e-16, id="residual"),
         pytest.param(np.float32([1, 1e-7]), np.float32([1.000001, -1e-7]), id="single precision"),
         pytest.param("x = 0.30000000000000004", "x = 0.3", id="rounding in text"),
+        pytest.param("1.235", "1.234", id="last digit"),
         pytest.param(b"\xff" + bytes(5000), b"\xfe" * 5003, id="binary"),
         pytest.param(Fit(1.0, "filled"), Fit(1.0), id="private attribute"),
         pytest.param(f"ran on {HOST}.", "ran on sandbox.", id="host"),
@@ -82,14 +87,14 @@ def test_rounding_times_hosts_and_processes_are_no_difference(here, there):
 
 def test_a_part_that_varies_hides_only_itself():
     assert compare((3, 0.71), (1, 0.22), (1, 0.35), is_random=True) == ["[0]: 3 1"]
-    assert compare([3, 0.71], [1, 0.22], [1, 0.35]) == ["[0]: 3 1"]
+    assert compare([3, 0.41], [1, 0.22], [1, 0.35]) == ["[0]: 3 1"]
 
 
 def test_many_random_values_do_not_agree_by_chance():
     generator = random.Random(0)
     runs = [[generator.randrange(2) for _ in range(1000)] for _ in range(4)]
     for convert in (list, np.array, lambda flips: dict(enumerate(flips))):
-        assert compare(*map(convert, runs), is_random=True) == []
+        assert compare(*map(convert, runs)) == []
 
 
 def test_an_outline_is_small_and_keeps_its_values():
