@@ -23,6 +23,7 @@ from swarm.content.environment import (
     HOME,
     MACHINE_VARIABLES,
     TEMPORARY,
+    UNKNOWN_PROGRAM,
     Kind,
     stamp_variable,
 )
@@ -71,6 +72,8 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
+    elif (kind, name) == (Kind.PROGRAM, UNKNOWN_PROGRAM):
+        yield Difference(Kind.PROGRAM, "one whose name is not in the command or its scripts")
     elif kind == Kind.PROGRAM and shutil.which(name):
         yield Difference(Kind.PROGRAM, name)
     elif kind == Kind.VARIABLE:

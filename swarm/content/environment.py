@@ -26,6 +26,8 @@ HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
 #: The name of that directory in a sandbox, below ``/tmp``.
 TEMPORARY_NAME: Final = "swarm-tmp"
+#: The name of a missing program, if the worker could not determine it.
+UNKNOWN_PROGRAM: Final = "*"
 
 GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
 #: Each of these libraries otherwise starts a thread for every core of the machine, in every process.

@@ -1,6 +1,6 @@
 """The observation of what sent code looks for on a worker, and what it leaves there.
 
-Python's own functions are wrapped, so C libraries and subprocesses are not seen.
+Python's own functions are wrapped, so C libraries are not seen. Of subprocesses, only missing programs are.
 """
 
 from __future__ import annotations
@@ -37,9 +37,11 @@ from swarm.content.environment import (
 )
 from swarm.content.layout import find_root
 from swarm.functions.network import NetworkObserver, is_isolated
+from swarm.functions.programs import ProgramSearches
 from swarm.functions.view import View
 from swarm.functions.wrappers import (
     SHELL_WORD,
+    Announcer,
     Wrapper,
     find_caller,
     get_package,
@@ -95,6 +97,7 @@ class Observer:
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
+        self._programs: Final = ProgramSearches(f"{os.environ['TMPDIR']}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -113,6 +116,7 @@ class Observer:
 
     def install(self) -> None:
         sys.meta_path.append(self)
+        self._programs.install()
         plain = (os.open, os.stat, os.lstat, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
         wrappers = [Wrapper(one, self._note_error) for one in plain]
         wrappers += [Wrapper(one, self._note_error, self._note_listing) for one in (os.listdir, os.scandir)]
@@ -120,7 +124,10 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
-            Wrapper(os.system, self._note_error, self._note_system),
+            Announcer(os.system, self._note_system),
+            Announcer(os.posix_spawnp, self._note_spawn),
+            Announcer(os.execvp, self._note_spawn),
+            Announcer(os.execvpe, self._note_spawn),
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
@@ -150,6 +157,8 @@ class Observer:
             self._add(Kind.WRITTEN, self._shorten(path))
         for name in self._network.list_failures():
             self._add(Kind.NETWORK, name)
+        for name in self._programs.list_missed():
+            self._add(Kind.PROGRAM, name)
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         observations = self._list_withheld_reads()
@@ -225,6 +234,13 @@ class Observer:
         file = frame.f_code.co_filename
         return file.startswith(self._code) or file in self._own_files or get_package(frame) == "__main__"
 
+    def _needs_program(self, frame: FrameType | None) -> bool:
+        """Return whether some code's search for a program counts. Libraries probe for optional ones on import."""
+        if frame is None or self._is_own(frame):
+            return frame is not None
+        is_importing = any(one.f_code.co_name == "_find_and_load" for one in iter_frames())
+        return not is_importing and get_package(frame) not in sys.stdlib_module_names
+
     def _is_shared(self, path: str) -> bool:
         """Return whether the caller has shared a path. It has then named the files that stay behind."""
         return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
@@ -273,6 +289,9 @@ class Observer:
             self._add(Kind.READ_ONLY, name)
 
     def _note_missing(self, path: Any) -> None:
+        if self._programs.note_missing(os.fsdecode(path)):
+            self._note_which(None, os.path.basename(path))
+            return
         if self._view is not None and self._view.layout.shared and find_caller() is not None:
             self._view.note_read(path)
         name = self._name_path(path)
@@ -326,19 +345,32 @@ class Observer:
             self._add(Kind.PATTERN, name)
 
     def _note_which(self, found: object, cmd: Any, *_args: Any, **_kwargs: Any) -> None:
-        if found is None and self._is_own(find_caller()):
+        if found is None and self._needs_program(find_caller()):
             self._add(Kind.PROGRAM, os.fsdecode(cmd))
 
     def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **kwargs: Any) -> None:
         self._note_copier("subprocess")
         arguments = list(args) if isinstance(args, list | tuple) else [args]
+        directory = os.fsdecode(kwargs.get("cwd") or "")
+        self._watch_programs(arguments, directory, kwargs.get("env"))
         if not shell:
-            shutil.which(arguments.pop(0))
-        self._note_named_files(arguments, os.fsdecode(kwargs.get("cwd") or ""))
+            shutil.which(kwargs.get("executable") or arguments[0])
+            del arguments[0]
+        self._note_named_files(arguments, directory)
 
-    def _note_system(self, _status: int, command: Any) -> None:
-        self._note_copier("subprocess")
-        self._note_named_files([command], "")
+    def _note_system(self, command: Any) -> None:
+        self._note_command(None, command, shell=True)
+
+    def _note_spawn(self, file: Any, args: Any, env: Any = None, **_kwargs: Any) -> None:
+        self._watch_programs([file, *args], "", env)
+
+    def _watch_programs(self, arguments: list[Any], directory: str, variables: Any) -> None:
+        if not self._needs_program(find_caller()):
+            self._programs.ignore()
+            return
+        command = " ".join(map(os.fsdecode, arguments))
+        for name in self._programs.watch(command, directory, os.get_exec_path(variables)):
+            self._add(Kind.PROGRAM, name)
 
     def _note_named_files(self, arguments: list[Any], directory: str) -> None:
         """Note the missing files that a command names. Its own attempts to open them cannot be seen."""

@@ -18,6 +18,7 @@ __all__: list[str] = []
 
 #: A word of a shell's command, and the operator that redirects output to it.
 SHELL_WORD: Final = re.compile(r"""(?:(>>?) *)?('[^']+'|"[^"]+"|[^\s'"=<>|;&()]+)""")
+SCRIPT_SUFFIXES: Final = (".jl", ".js", ".m", ".pl", ".py", ".r", ".sh")
 #: These modules act for their caller. Other standard modules have files of their own, as ``mimetypes`` does.
 _INTERMEDIARIES: Final = frozenset(
     {"_collections_abc", "bz2", "codecs", "collections", "configparser", "dbm", "fileinput", "genericpath", "glob"}

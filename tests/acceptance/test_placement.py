@@ -248,6 +248,28 @@ print(*hosts, file=sys.stderr)
     assert (caller.home / "shared/new").exists() == (gap == "read-only")
 
 
+#: What a call does, and whether it needs ``lab-tool``, which only the caller has. Neither machine has ``absent``.
+COMMANDS = {
+    "os.system('lab-tool > /dev/null 2>&1')": True,
+    "subprocess.getoutput('sh tools/outer.sh')": True,
+    "subprocess.getoutput('name=lab; command -v $name-tool')": True,
+    "subprocess.getoutput('echo lab-tool | cat; command -v absent'), shutil.which('absent')": False,
+}
+
+
+def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller):
+    files = {"tools/outer.sh": "sh tools/inner.sh", "tools/inner.sh": "echo | xargs lab-tool"}
+    write_files(caller.home, files | {"venv/bin/lab-tool": "#!/bin/sh\necho result"})
+    (caller.home / "venv/bin/lab-tool").chmod(0o755)
+    source = f"{START}import shutil, subprocess\npool = multiprocessing.Pool(2)\n"
+    for number, command in enumerate(COMMANDS):
+        source += f"def f{number}(): return ({command}), socket.gethostname()\n"
+        source += f"value, host = pool.apply(f{number})\nprint(value == f{number}()[0], host)\n"
+    output, messages = run(caller, source, "--read", "tools")
+    assert output.splitlines() == [f"True {HERE if is_needed else 'sandbox'}" for is_needed in COMMANDS.values()]
+    assert (messages.count("worker lacks: lab-tool"), messages.count("runs on this machine")) == (2, 3), messages
+
+
 def test_workers_stop_getting_a_function_that_they_fail_three_times(caller):
     source = """
 import random

@@ -37,7 +37,7 @@ from swarm.dropin.resuming.records import (
     identify,
     observe,
 )
-from swarm.functions.wrappers import SHELL_WORD, Announcer, declare_support, find_caller, watch_method
+from swarm.functions.wrappers import SCRIPT_SUFFIXES, SHELL_WORD, Announcer, declare_support, find_caller, watch_method
 
 __all__: list[str] = []
 
@@ -57,7 +57,6 @@ _PIECE_BYTES: Final = 50
 _MAX_DISK_SHARE: Final = 0.1
 _DISK_CHECK_BYTES: Final = 1_000_000
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
-_SCRIPT_SUFFIXES: Final = (".jl", ".js", ".m", ".pl", ".py", ".r", ".sh")
 #: These modules call the pool's function, which may itself be one that is wrapped.
 _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: The functions that can append to a file. They stay wrapped when recording stops.
@@ -314,7 +313,7 @@ class Witness:
                 path = os.path.abspath(os.path.join(os.fsdecode(cwd or ""), word.strip("'\"")))
                 if redirection:
                     self._on_event("append" if redirection == ">>" else "write", path)
-                elif path.lower().endswith(_SCRIPT_SUFFIXES) and os.path.isfile(path):
+                elif path.lower().endswith(SCRIPT_SUFFIXES) and os.path.isfile(path):
                     self._on_event("file", path)
                 elif self.is_recording:
                     self._named.append(path)
