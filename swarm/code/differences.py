@@ -42,6 +42,7 @@ _PATH_KINDS: Final[dict[str, Kind]] = {
     Kind.PATH: Kind.PATH,
     Kind.PATTERN: Kind.PATH,
     Kind.DESTINATION: Kind.DESTINATION,
+    Kind.SPELLING: Kind.SPELLING,
 }
 
 
@@ -72,10 +73,10 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
-    elif (kind, name) == (Kind.PROGRAM, UNKNOWN_PROGRAM):
-        yield Difference(Kind.PROGRAM, "one whose name is not in the command or its scripts")
-    elif kind == Kind.PROGRAM and shutil.which(name):
-        yield Difference(Kind.PROGRAM, name)
+    elif kind == Kind.PROGRAM:
+        yield from (Difference(Kind.PROGRAM, one) for one in _find_program(name))
+    elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
+        yield Difference(Kind(kind), name)
     elif kind == Kind.VARIABLE:
         yield from (Difference(Kind.VARIABLE, one) for one in _compare_variables(name) if one not in MACHINE_VARIABLES)
     elif kind in _PATH_KINDS and (path := next(_find_paths(kind, name, project), None)):
@@ -107,6 +108,13 @@ def _find_own_module(name: str, project: Project) -> Iterator[Path]:
         directory = root.joinpath(*name.split("."))
         if os.path.isdir(directory) and any(directory.glob("*.py")) and not (directory / "__init__.py").exists():
             yield directory
+
+
+def _find_program(name: str) -> Iterator[str]:
+    if name == UNKNOWN_PROGRAM:
+        yield "one whose name is not in the command or its scripts"
+    elif shutil.which(name):
+        yield name
 
 
 def _compare_variables(observed: str) -> list[str]:

@@ -72,6 +72,12 @@ class Kind(enum.StrEnum):
     READ_ONLY = "read_only"
     #: A ``host:port`` or a host that a call could not reach, because its sandbox has no network.
     NETWORK = "network"
+    #: A shared path that exists only with another letter case or Unicode normalization.
+    SPELLING = "spelling"
+    #: The place where a call has looked up a user or a group.
+    ACCOUNT = "account"
+    #: A function that a call has registered with ``multiprocessing.util.Finalize``, for the exit of its process.
+    FINALIZER = "finalizer"
 
 
 #: A kind and a name. Later releases may add kinds.

@@ -45,6 +45,8 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     writable: tuple[str, ...] = ()
     #: The caller understands ``Action.UNSHARED`` and ``Entry.has_unshared``, which version 0.4.0 does not.
     accepts_unshared: bool = False
+    #: The caller's disk may ignore letter case or Unicode normalization.
+    ignores_spelling: bool = False
     #: The empty directories in the working directory. A C library may ignore that it cannot write to a missing one.
     empty: tuple[str, ...] = ()
     #: The links through which the caller has named those, and their targets.

@@ -37,7 +37,6 @@ from swarm.content.environment import (
 )
 from swarm.content.layout import find_root
 from swarm.functions.network import NetworkObserver, is_isolated
-from swarm.functions.programs import ProgramSearches
 from swarm.functions.view import View
 from swarm.functions.wrappers import (
     SHELL_WORD,
@@ -66,6 +65,7 @@ _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
+    | {Kind.ACCOUNT, Kind.FINALIZER, Kind.SPELLING}
 )
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
@@ -83,6 +83,8 @@ class Observer:
     """
 
     def __init__(self, code: Path, view: View | None = None) -> None:
+        from swarm.functions.programs import ProgramSearches  # every pool imports this module, even without workers
+
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
         self._copiers: Final[set[str]] = set()
@@ -124,7 +126,7 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
-            Announcer(os.system, self._note_system),
+            Wrapper(Announcer(os.system, self._note_shell), self._note_error, self._note_system),
             Announcer(os.posix_spawnp, self._note_spawn),
             Announcer(os.execvp, self._note_spawn),
             Announcer(os.execvpe, self._note_spawn),
@@ -135,15 +137,28 @@ class Observer:
         ]
         if is_isolated():
             wrappers += self._network.install()
-        replace_everywhere(wrappers)
         if self._view is not None:
-            with contextlib.suppress(ImportError):  # Python may have been built without it
-                watch_method(importlib.import_module("_sqlite3"), "connect", self._note_database)
+            wrappers += self._install_for_drop_ins()
+        replace_everywhere(wrappers)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
         watch_method(subprocess.Popen, "__init__", self._note_command)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
         watch_method(type(os.environ), "__iter__", self._note_all_variables)
+
+    def _install_for_drop_ins(self) -> list[Wrapper]:
+        """Watch for what only matters if calls must behave as on the caller, and return the further wrappers."""
+        import grp
+        import multiprocessing.util
+        import pwd
+
+        watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
+        lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
+        wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
+        wrappers.append(Announcer(os.fsencode, self._note_encoded))
+        with contextlib.suppress(ImportError):  # Python may have been built without it
+            wrappers.append(Announcer(importlib.import_module("_sqlite3").connect, self._note_database))
+        return wrappers
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
         """Return what has happened since the last successful call. The caller never sees an attempt that is retried.
@@ -294,7 +309,8 @@ class Observer:
             return
         if self._view is not None and self._view.layout.shared and find_caller() is not None:
             self._view.note_read(path)
-        name = self._name_path(path)
+        self._note_spelling(path)
+        name = self._name_path(path) if path else None
         if name is None or (Kind.PATH, name) in self._seen:
             return
         pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
@@ -303,6 +319,14 @@ class Observer:
             self._add(Kind.PATTERN, pattern)
         else:
             self._add(Kind.PATH, name)
+
+    def _note_spelling(self, path: Any) -> None:
+        if self._view is not None and self._view.layout.ignores_spelling and self._view.is_program_running:
+            from swarm.functions.spellings import has_other_spelling
+
+            name = self._view.layout.resolve(os.fsdecode(path))
+            if self._is_shared(name) and has_other_spelling(name):
+                self._add(Kind.SPELLING, name)
 
     def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **_kwargs: Any) -> None:
         if not is_allowed:
@@ -358,8 +382,12 @@ class Observer:
             del arguments[0]
         self._note_named_files(arguments, directory)
 
-    def _note_system(self, command: Any) -> None:
-        self._note_command(None, command, shell=True)
+    def _note_system(self, _status: int, command: Any) -> None:
+        self._note_copier("subprocess")
+        self._note_named_files([command], "")
+
+    def _note_shell(self, command: Any) -> None:
+        self._watch_programs([command], "", None)
 
     def _note_spawn(self, file: Any, args: Any, env: Any = None, **_kwargs: Any) -> None:
         self._watch_programs([file, *args], "", env)
@@ -368,8 +396,8 @@ class Observer:
         if not self._needs_program(find_caller()):
             self._programs.ignore()
             return
-        command = " ".join(map(os.fsdecode, arguments))
-        for name in self._programs.watch(command, directory, os.get_exec_path(variables)):
+        path = (os.environ if variables is None else variables).get("PATH", os.defpath)
+        for name in self._programs.watch(" ".join(map(os.fsdecode, arguments)), directory, os.fsdecode(path)):
             self._add(Kind.PROGRAM, name)
 
     def _note_named_files(self, arguments: list[Any], directory: str) -> None:
@@ -389,6 +417,27 @@ class Observer:
             path = path.removeprefix("file:").partition("?")[0]
         if self._is_in_call() and path not in ("", ":memory:"):
             os.path.exists(path)
+
+    def _note_encoded(self, filename: Any) -> None:
+        """Note a missing file that a library is about to pass to C, as h5py does."""
+        package = get_package(sys._getframe(2))
+        is_library = package != "swarm" and package not in sys.stdlib_module_names
+        if is_library and self._is_in_call() and not self._is_shared(os.fsdecode(filename)):
+            os.path.exists(filename)
+
+    def _note_account(self, _key: object) -> None:
+        """Note a lookup in the user or group database, which a sandbox lacks. ``tarfile`` does well without it."""
+        frame = next(iter_frames())
+        if self._is_in_call() and get_package(frame) != "tarfile" and self._is_own(find_caller()):
+            self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
+
+    def _note_finalizer(
+        self, _self: object, _obj: object, callback: Any, *args: Any, exitpriority: int | None = None, **_kwargs: Any
+    ) -> None:
+        """Note a function that a standard pool's process would call when it exits."""
+        is_for_exit = exitpriority is not None or args[2:] not in ((), (None,))
+        if is_for_exit and self._is_in_call() and self._is_own(find_caller()):
+            self._add(Kind.FINALIZER, f"{getattr(callback, '__name__', type(callback).__name__)}()")
 
     def _note_variable(self, variables: Any, key: str) -> None:
         name = os.fsdecode(key)

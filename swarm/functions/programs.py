@@ -62,15 +62,16 @@ class ProgramSearches:
         self._path = [*os.get_exec_path(), self._entry]
         os.environ["PATH"] = os.pathsep.join(self._path)
 
-    def watch(self, command: str, directory: str, path: list[str]) -> list[str]:
+    def watch(self, command: str, directory: str, path: str) -> list[str]:
         """Prepare for a command's searches, and return the missing paths that its scripts name.
 
         Args:
+            command: Its arguments, separated by spaces.
             directory: Its working directory.
-            path: The directories of its ``PATH``.
+            path: Its value of ``PATH``.
         """
         self._examine()
-        self._path = path
+        self._path = path.split(os.pathsep)
         words = _list_words(command)
         in_scripts = list(_read_scripts(words, directory))
         with contextlib.suppress(OSError):  # a call has filled the disk, or removed its temporary directory

@@ -69,6 +69,7 @@ class View:
 
     Attributes:
         is_importing: The program's modules are being imported.
+        is_program_running: The program's code is running, and not this class, which reads files too.
         on_first_import: Called once, when those have been imported, and before any call.
     """
 
@@ -89,9 +90,9 @@ class View:
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
         self._accesses: dict[str, _Access] = {}
-        #: The files that the program's code has tried to read, in order. This class reads files too.
+        #: The files that the program's code has tried to read, in order.
         self._read: Final[dict[str, None]] = {}
-        self._is_program_running = False
+        self.is_program_running = False
         self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
@@ -118,12 +119,12 @@ class View:
         """Undo what imports do. The program has already done that on the caller's machine."""
         self.is_importing = True
         self._unshared.note_outputs()
-        self._is_program_running = True
+        self.is_program_running = True
         on_imported, self.on_first_import = self.on_first_import, None
         try:
             yield
         finally:
-            self._is_program_running = False
+            self.is_program_running = False
             self.is_importing = False
             self._restore(self._find_touched())
             self._unshared.discard_changes()
@@ -151,14 +152,14 @@ class View:
         started_ns = time.time_ns() - _TICK_NS
         self._accesses = {}
         self._unshared.begin_call()
-        self._is_program_running = True
+        self.is_program_running = True
         try:
             yield
         except BaseException as exc:
             traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
             raise
         finally:
-            self._is_program_running = False
+            self.is_program_running = False
             if paths := self._find_touched():
                 self._finish_call(paths, index, started_ns)
 
@@ -173,7 +174,7 @@ class View:
         """Note that a result may depend on a file's content or absence, or on the names in a directory."""
         with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
             path = self.layout.resolve(os.fsdecode(file))
-            if self._is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
+            if self.is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
                 self._read[f"{path}/" if is_listed else path] = None
 
     def take_reads(self) -> list[str]:

@@ -28,12 +28,19 @@ _INTERMEDIARIES: Final = frozenset(
 #: These functions of theirs expect paths to be missing, or are observed as a whole.
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
 _OWN_MODULES: Final = (__name__, "swarm.functions.guest", "swarm.functions.observer", "swarm.dropin.guest.witness")
+#: What ``inspect`` reads from a built-in function or from one that is written in Python.
+_ATTRIBUTES: Final = (
+    *functools.WRAPPER_ASSIGNMENTS,
+    *("__self__", "__text_signature__", "__closure__", "__code__", "__defaults__", "__globals__", "__kwdefaults__"),
+)
 #: What a callback may raise for unusual arguments. That must not change what the function does.
 _UNUSUAL: Final = (LookupError, OSError, TypeError, ValueError)
 
 
 class Wrapper:
     """A function that reports its outcome. Like a built-in one, it does not become a method in a class.
+
+    To ``isinstance`` and ``inspect``, it is the original. Pylint, for example, examines ``open`` in that way.
 
     Args:
         on_error: Gets an ``OSError``, followed by the arguments.
@@ -46,7 +53,15 @@ class Wrapper:
         self.function = function
         self._on_error = on_error
         self._on_result = on_result
-        functools.update_wrapper(self, function)
+        self.original: Final = getattr(function, "__wrapped__", function)
+        functools.update_wrapper(self, self.original, _ATTRIBUTES)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        return type(self.original)
+
+    def __repr__(self) -> str:
+        return repr(self.original)
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         try:
@@ -124,7 +139,7 @@ def _hide_frame(error: BaseException) -> None:
 
 def replace_everywhere(wrappers: Collection[Wrapper]) -> None:
     """Replace functions in all loaded modules, except in those that the import system uses."""
-    by_function = {id(wrapper.function): wrapper for wrapper in wrappers}
+    by_function = {id(one): wrapper for wrapper in wrappers for one in (wrapper.function, wrapper.original)}
     for module_name, module in list(sys.modules.items()):
         if module_name in ("_io", "posix"):
             continue
@@ -137,7 +152,7 @@ def replace_everywhere(wrappers: Collection[Wrapper]) -> None:
 def declare_support(wrappers: Collection[Wrapper]) -> None:
     """Add wrappers to the sets in which ``os`` lists the abilities of their functions."""
     for functions in (os.supports_dir_fd, os.supports_effective_ids, os.supports_fd, os.supports_follow_symlinks):
-        functions.update(wrapper for wrapper in wrappers if wrapper.function in functions)
+        functions.update(wrapper for wrapper in wrappers if wrapper.original in functions)
 
 
 def iter_frames() -> Iterator[FrameType]:

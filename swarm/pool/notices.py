@@ -33,6 +33,15 @@ _TEXTS: Final = {
     Kind.DESTINATION: ("tried to write to directories that only this machine has", "Return swarm.File(path)."),
     Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
     Kind.READ_ONLY: ("could not change files on its worker", "Write a temporary file, and return swarm.File(path)."),
+    Kind.SPELLING: (
+        "named files with another letter case or Unicode form than they have",
+        "Spell them as os.listdir() does, because Linux distinguishes those names.",
+    ),
+    Kind.ACCOUNT: ("looked up a user or a group of this machine", "Look that up first, and pass it as an argument."),
+    Kind.FINALIZER: (
+        "registered finalizers, which workers do not run",
+        "Let each call save or return its own results.",
+    ),
     Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
     Kind.WRITTEN: ("wrote files that stay on its worker", "To get a file, return swarm.File(path)."),
 }

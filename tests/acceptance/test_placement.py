@@ -5,7 +5,9 @@ import random
 import re
 import shutil
 import socket
+import tempfile
 import time
+from pathlib import Path
 
 import psutil
 import pytest
@@ -209,6 +211,9 @@ GAPS = {
     "module": ("return __import__('importlib.util').util.find_spec('sett' + 'ings') is None", "modules that were not"),
     "output": ("return pathlib.Path('output').write_text('text')", "add --files output"),
     "read-only": ("return pathlib.Path('shared/new').write_text('text')", "--files instead of --read"),
+    "encoded": ("import posix; return posix.access(os.fsencode('data/factor'), 0)", "--read data"),
+    "user": ("import pwd; return pwd.getpwuid(os.getuid()).pw_name", "looked up a user"),
+    "finalizer": ("from multiprocessing.util import Finalize; Finalize(None, int, exitpriority=0)", "finalizers"),
     "network": ("return socket.socket().connect_ex(('127.0.0.1', int(sys.argv[1])))", "--grant network"),
 }
 
@@ -268,6 +273,32 @@ def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller):
     output, messages = run(caller, source, "--read", "tools")
     assert output.splitlines() == [f"True {HERE if is_needed else 'sandbox'}" for is_needed in COMMANDS.values()]
     assert (messages.count("worker lacks: lab-tool"), messages.count("runs on this machine")) == (2, 3), messages
+
+
+def test_a_macs_spellings_and_its_link_for_tmp_work(caller):
+    """The program runs with a link at /tmp. Links that are not sent stand for the other spellings of its files."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        top = Path(directory)
+        write_files(top, {"share/IMG.JPG": "1", "share/Zu\u0308rich.csv": "22", "outside": "333"})
+        for link, target in {"SHARE": "share", "share/img.jpg": "outside", "share/Z\xfcrich.csv": "outside"}.items():
+            (top / link).symlink_to(top / target)
+        source = f"""{START}
+def measure(name):
+    path = pathlib.Path({directory!r}, "share", name)
+    path.with_name("written").write_text("")
+    return path.exists() and path.stat().st_size, socket.gethostname()
+pool = multiprocessing.Pool(2)
+for name in ("IMG.JPG", "Img.jpg", "img.jpg", "Z\\xfcrich.csv"):
+    print(*pool.apply(measure, [name]))
+    os.remove({directory!r} + "/share/written")
+"""
+        mac = ["bwrap", "--bind", "/tmp", "/private/tmp", "--symlink", "private/tmp", "/tmp"]
+        for path in Path("/").iterdir():
+            if path.name not in ("private", "tmp"):
+                mac += ["--dev-bind-try", path, path]
+        done = caller.run(*mac, "--die-with-parent", SWARM, "python", "--files", top / "share", "-c", source)
+    assert done.stdout.splitlines() == ["1 sandbox", "False sandbox", f"3 {HERE}", f"3 {HERE}"], done.stderr
+    assert "another letter case" in " ".join(done.stderr.split())
 
 
 def test_workers_stop_getting_a_function_that_they_fail_three_times(caller):

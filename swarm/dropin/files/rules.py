@@ -6,6 +6,7 @@ import contextlib
 import glob
 import itertools
 import os
+import sys
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
@@ -19,6 +20,8 @@ from swarm.privacy.names import ENVIRONMENT, HIDDEN, check_private, is_environme
 __all__: list[str] = []
 
 _MAX_EXAMINED: Final = 1000
+#: These are links on a Mac, but directories in every sandbox.
+_FIXED_DIRECTORIES: Final = ("/etc", "/tmp")  # noqa: S108 -- it is only compared
 
 
 def check_paths(paths: Iterable[str | os.PathLike[str]], option: str = "--files") -> tuple[str, ...]:
@@ -85,6 +88,37 @@ def add_empty_directories(layout: Layout) -> Layout:
     paths = _list_empty(layout.directory)
     empty = sorted(path for path in paths if is_reproducible(path) and not find_root(path, layout.shared))
     return msgspec.structs.replace(layout, empty=tuple(empty))
+
+
+def adapt_to_workers(layout: Layout) -> Layout:
+    """Return the layout to send. It allows for the ways in which a Mac resolves paths.
+
+    A link that a sandbox cannot have is replaced by links to the directories in its target that lead to shared paths.
+    Workers report the other paths below it as missing.
+    """
+    links = {link: target for link, target in layout.links.items() if link not in _FIXED_DIRECTORIES}
+    for link, path in itertools.product(layout.links.keys() - links.keys(), layout.shared):
+        target = layout.links[link]
+        if path.startswith(f"{target}/"):
+            name = Path(path).relative_to(target).parts[0]
+            if os.path.isdir(f"{target}/{name}"):
+                links[f"{link}/{name}"] = f"{target}/{name}"
+    ignores_spelling = any(map(_ignores_spelling, layout.shared))
+    return msgspec.structs.replace(layout, links=dict(sorted(links.items())), ignores_spelling=ignores_spelling)
+
+
+def _ignores_spelling(path: str) -> bool:
+    """Return whether a path's disk may ignore case. A Mac's ignores normalization even if it does not."""
+    directory, name = os.path.split(path)
+    return sys.platform == "darwin" or (name != name.swapcase() and os.path.exists(f"{directory}/{name.swapcase()}"))
+
+
+def is_misspelled(path: str) -> bool:
+    """Return whether a path exists only because its disk ignores case or Unicode normalization."""
+    with contextlib.suppress(OSError):
+        parts = (Path(path), *Path(path).parents[:-1])
+        return os.path.lexists(path) and any(part.name not in os.listdir(part.parent) for part in parts)
+    return False
 
 
 def _list_empty(directory: str) -> Iterator[str]:

@@ -42,6 +42,7 @@ MAX_STRIKES: Final = 3
 _REMEMBERED_S: Final = 5.0
 _MAX_REMEMBERED: Final = 10_000
 _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
+_MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 _TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a shared directory, and add --env TMPDIR."
 _NETWORK_HINT: Final = "To let workers help, their owners can start them with --grant network."
@@ -199,6 +200,13 @@ def _find_in_error(error: BaseException) -> Gap | None:
         missing = _MISSING_MODULE.search(str(error))
         if missing is None or find_spec(missing[1]) is not None:
             return Gap(Kind.MODULE, f"a worker lacks one of its modules:\n{_describe(error)}")
+    return _find_in_lookup(error)
+
+
+def _find_in_lookup(error: BaseException) -> Gap | None:
+    """Return the gap for a user, a file or a program that a worker has not found."""
+    if isinstance(error, KeyError) and (lookup := _MISSING_ACCOUNT.search(str(error))):
+        return Gap(Kind.ACCOUNT, *NOTICES.describe_difference(Kind.ACCOUNT, lookup[1]))
     if isinstance(error, FileNotFoundError):
         for name in re.findall(r"'([^'\0]+)'", str(error)):
             if os.path.exists(name):

@@ -27,7 +27,7 @@ from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.settings import pickle_variables
 from swarm.dropin.files.listing import is_shared
-from swarm.dropin.files.rules import add_empty_directories
+from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
 from swarm.dropin.lanes.calls import Context
 from swarm.dropin.lanes.gaps import MAX_STRIKES, Gaps
@@ -442,4 +442,4 @@ def _collect(modules: Sequence[str], layout: Layout) -> Project:
         )
     except OSError as exc:
         raise ConfigurationError(f"the code cannot be read: {exc}") from exc
-    return project.add_layout(layout)
+    return project.add_layout(adapt_to_workers(layout))

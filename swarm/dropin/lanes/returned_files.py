@@ -25,6 +25,7 @@ from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.files.changes import Changes, Written, check_count
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.returned_paths import READ_ONLY
+from swarm.dropin.files.rules import is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.lanes.file_summary import Section, Summary
@@ -118,6 +119,8 @@ class Returned:
                     name = escape_line(show_path(Path(path)))
                     return Obstacle(f"a worker may not change this file:\n{name}: {reason}", _REMEDIES.get(reason, ""))
                 if path := changes.find_conflict():
+                    if is_misspelled(path):
+                        return Obstacle(*NOTICES.describe_difference(Kind.SPELLING, show_path(Path(path))))
                     name = escape_line(show_path(Path(path)))
                     return Obstacle(f"another call or the program has also changed:\n{name}", is_conflict=True)
                 if path := changes.find_updated():  # a lock on that file would not have bound the worker

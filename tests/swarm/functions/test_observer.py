@@ -66,3 +66,15 @@ shell("late")
 def test_a_later_search_does_not_hide_one_for_an_unknown_program(observe):
     statements = "shell('name=com; ${name}puted'), shutil.which('second'), shell('third')"
     assert observe(statements) == {UNKNOWN_PROGRAM, "second", "third"}
+
+
+def test_wrapped_functions_look_like_the_originals(observe):
+    statements = """
+for function in (open, os.stat, os.system):
+    assert inspect.isbuiltin(function) and repr(function) == f"<built-in function {function.__name__}>"
+    assert pickle.loads(pickle.dumps(function)) is function
+assert os.stat.__self__.__name__ == "posix" and "follow_symlinks" in inspect.signature(os.stat).parameters
+assert inspect.isfunction(shutil.which) and shutil.which.__code__.co_name == "which"
+os.path.exists("")
+"""
+    assert observe(statements, Kind.PATH) == set()

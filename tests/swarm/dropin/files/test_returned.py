@@ -66,6 +66,16 @@ def project(tmp_path, new_program):
     )
 
 
+def test_replacing_a_file_under_another_spelling_is_not_blamed_on_another_call(project, monkeypatch):
+    changes = Relayed(inline=pack(project.data / "a.txt", b"new"))
+    returned = returned_files.Returned(None, "task", changes, build_layout([str(project.data)]))
+    assert returned.find_obstacle(0).is_conflict
+    list_names = os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: [name.replace("a.txt", "A.txt") for name in list_names(path)])
+    obstacle = returned.find_obstacle(0)
+    assert (obstacle.is_conflict, "another letter case" in obstacle.reason) == (False, True)
+
+
 @pytest.mark.parametrize(
     "path", ["{top}/data/../private/c", "{top}/private/c", "{top}/data2", "data/c", "{top}/data//c", "{top}/data/\0"]
 )

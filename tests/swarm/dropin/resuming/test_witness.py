@@ -131,6 +131,7 @@ def test_calls_do_not_notice_the_wrappers(record):
     record(
         "assert os.stat in os.supports_fd and os.open in os.supports_dir_fd",
         "assert all(pickle.loads(pickle.dumps(one)) is one for one in (open, os.open, os.listdir, len))",
+        "assert isinstance(open, type(len)) and repr(os.stat) == '<built-in function stat>'",
         "assert pickle.loads(pickle.dumps(open.__wrapped__)) is open",
         "assert isinstance(open('data', 'rb', 0), io.FileIO) and not hasattr(io, 'missing')",
         "try: open('missing')\n    except OSError as exc: assert len(traceback.extract_tb(exc.__traceback__)) == 1",
