@@ -55,6 +55,10 @@ __all__: list[str] = []
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: These list the program's directory, but only look for modules and their metadata.
 _PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "pkgutil")
+#: These try one program after another, and do without them.
+_PROGRAM_PROBERS: Final = ("ctypes", "platform", "uuid")
+#: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
+_SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 -- each sandbox has its own
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 _MAX_PER_DIRECTORY: Final = 5
@@ -99,7 +103,7 @@ class Observer:
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
-        self._programs: Final = ProgramSearches(f"{os.environ['TMPDIR']}/.programs")
+        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else os.environ['TMPDIR']}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -254,7 +258,7 @@ class Observer:
         if frame is None or self._is_own(frame):
             return frame is not None
         is_importing = any(one.f_code.co_name == "_find_and_load" for one in iter_frames())
-        return not is_importing and get_package(frame) not in sys.stdlib_module_names
+        return not is_importing and get_package(frame) not in _PROGRAM_PROBERS
 
     def _is_shared(self, path: str) -> bool:
         """Return whether the caller has shared a path. It has then named the files that stay behind."""

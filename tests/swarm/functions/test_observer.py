@@ -11,7 +11,7 @@ from swarm.content.environment import UNKNOWN_PROGRAM, Kind
 from tests.package_index import write_files
 
 PROGRAM = """
-import inspect, json, os, pathlib, pickle, shutil, subprocess, sys, time, types
+import inspect, json, os, pathlib, pickle, shutil, subprocess
 from swarm.functions.observer import Observer
 shell = subprocess.getoutput
 observer = Observer(pathlib.Path("code").absolute())
@@ -55,7 +55,8 @@ def test_only_the_programs_that_were_looked_for_and_not_found_are_reported(obser
 os.system("echo printed > /dev/null; command -v probed; echo | xargs indirect 2> /dev/null")
 import library
 library.search("by-library"), shutil.which("by-which"), os.spawnlp(os.P_WAIT, "in-fork", "in-fork")
-shell("sh run.sh")
+import concurrent.futures
+concurrent.futures.ThreadPoolExecutor().submit(shell, "sh run.sh").result()
 os.environ["PATH"] += ":extra"
 shell("late")
 """
