@@ -146,6 +146,7 @@ def _create_link(target: str, link: str, accessed_ns: int = 0) -> None:
     with contextlib.suppress(FileExistsError):
         posix.symlink(target, link)
         _set_access(link, accessed_ns)
+        posix.lstat(link)  # from Linux 6.13, this selects a finer clock, and all links must use the same
 
 
 def _set_access(link: str, accessed_ns: int) -> None:
