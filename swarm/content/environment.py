@@ -26,6 +26,8 @@ HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
 #: The name of that directory in a sandbox, below ``/tmp``.
 TEMPORARY_NAME: Final = "swarm-tmp"
+#: The name of a missing program, if the worker could not determine it.
+UNKNOWN_PROGRAM: Final = "*"
 
 GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
 #: Each of these libraries otherwise starts a thread for every core of the machine, in every process.
@@ -70,6 +72,12 @@ class Kind(enum.StrEnum):
     READ_ONLY = "read_only"
     #: A ``host:port`` or a host that a call could not reach, because its sandbox has no network.
     NETWORK = "network"
+    #: A shared path that exists only with another letter case or Unicode normalization.
+    SPELLING = "spelling"
+    #: The place where a call has looked up a user or a group.
+    ACCOUNT = "account"
+    #: A function that a call has registered with ``multiprocessing.util.Finalize``, for the exit of its process.
+    FINALIZER = "finalizer"
 
 
 #: A kind and a name. Later releases may add kinds.

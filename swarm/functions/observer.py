@@ -1,6 +1,6 @@
 """The observation of what sent code looks for on a worker, and what it leaves there.
 
-Python's own functions are wrapped, so C libraries and subprocesses are not seen.
+Python's own functions are wrapped, so C libraries are not seen. Of subprocesses, only missing programs are.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from swarm.functions.network import NetworkObserver, is_isolated
 from swarm.functions.view import View
 from swarm.functions.wrappers import (
     SHELL_WORD,
+    Announcer,
     Wrapper,
     find_caller,
     get_package,
@@ -54,6 +55,10 @@ __all__: list[str] = []
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: These list the program's directory, but only look for modules and their metadata.
 _PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "pkgutil")
+#: These try one program after another, and do without them.
+_PROGRAM_PROBERS: Final = ("ctypes", "platform", "uuid")
+#: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
+_SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 -- each sandbox has its own
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 _MAX_PER_DIRECTORY: Final = 5
@@ -64,6 +69,7 @@ _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
+    | {Kind.ACCOUNT, Kind.FINALIZER, Kind.SPELLING}
 )
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
@@ -81,6 +87,8 @@ class Observer:
     """
 
     def __init__(self, code: Path, view: View | None = None) -> None:
+        from swarm.functions.programs import ProgramSearches  # every pool imports this module, even without workers
+
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
         self._copiers: Final[set[str]] = set()
@@ -95,6 +103,7 @@ class Observer:
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
+        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else os.environ['TMPDIR']}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -113,6 +122,7 @@ class Observer:
 
     def install(self) -> None:
         sys.meta_path.append(self)
+        self._programs.install()
         plain = (os.open, os.stat, os.lstat, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
         wrappers = [Wrapper(one, self._note_error) for one in plain]
         wrappers += [Wrapper(one, self._note_error, self._note_listing) for one in (os.listdir, os.scandir)]
@@ -120,7 +130,10 @@ class Observer:
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
-            Wrapper(os.system, self._note_error, self._note_system),
+            Wrapper(Announcer(os.system, self._note_shell), self._note_error, self._note_system),
+            Announcer(os.posix_spawnp, self._note_spawn),
+            Announcer(os.execvp, self._note_spawn),
+            Announcer(os.execvpe, self._note_spawn),
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
@@ -128,15 +141,28 @@ class Observer:
         ]
         if is_isolated():
             wrappers += self._network.install()
-        replace_everywhere(wrappers)
         if self._view is not None:
-            with contextlib.suppress(ImportError):  # Python may have been built without it
-                watch_method(importlib.import_module("_sqlite3"), "connect", self._note_database)
+            wrappers += self._install_for_drop_ins()
+        replace_everywhere(wrappers)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
         watch_method(subprocess.Popen, "__init__", self._note_command)
         watch_method(type(os.environ), "__getitem__", self._note_variable)
         watch_method(type(os.environ), "__iter__", self._note_all_variables)
+
+    def _install_for_drop_ins(self) -> list[Wrapper]:
+        """Watch for what only matters if calls must behave as on the caller, and return the further wrappers."""
+        import grp
+        import multiprocessing.util
+        import pwd
+
+        watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
+        lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
+        wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
+        wrappers.append(Announcer(os.fsencode, self._note_encoded))
+        with contextlib.suppress(ImportError):  # Python may have been built without it
+            wrappers.append(Announcer(importlib.import_module("_sqlite3").connect, self._note_database))
+        return wrappers
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
         """Return what has happened since the last successful call. The caller never sees an attempt that is retried.
@@ -150,6 +176,8 @@ class Observer:
             self._add(Kind.WRITTEN, self._shorten(path))
         for name in self._network.list_failures():
             self._add(Kind.NETWORK, name)
+        for name in self._programs.list_missed():
+            self._add(Kind.PROGRAM, name)
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         observations = self._list_withheld_reads()
@@ -225,6 +253,13 @@ class Observer:
         file = frame.f_code.co_filename
         return file.startswith(self._code) or file in self._own_files or get_package(frame) == "__main__"
 
+    def _needs_program(self, frame: FrameType | None) -> bool:
+        """Return whether some code's search for a program counts. Libraries probe for optional ones on import."""
+        if frame is None or self._is_own(frame):
+            return frame is not None
+        is_importing = any(one.f_code.co_name == "_find_and_load" for one in iter_frames())
+        return not is_importing and get_package(frame) not in _PROGRAM_PROBERS
+
     def _is_shared(self, path: str) -> bool:
         """Return whether the caller has shared a path. It has then named the files that stay behind."""
         return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
@@ -273,9 +308,13 @@ class Observer:
             self._add(Kind.READ_ONLY, name)
 
     def _note_missing(self, path: Any) -> None:
+        if self._programs.note_missing(os.fsdecode(path)):
+            self._note_which(None, os.path.basename(path))
+            return
         if self._view is not None and self._view.layout.shared and find_caller() is not None:
             self._view.note_read(path)
-        name = self._name_path(path)
+        self._note_spelling(path)
+        name = self._name_path(path) if path else None
         if name is None or (Kind.PATH, name) in self._seen:
             return
         pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
@@ -284,6 +323,14 @@ class Observer:
             self._add(Kind.PATTERN, pattern)
         else:
             self._add(Kind.PATH, name)
+
+    def _note_spelling(self, path: Any) -> None:
+        if self._view is not None and self._view.layout.ignores_spelling and self._view.is_program_running:
+            from swarm.functions.spellings import has_other_spelling
+
+            name = self._view.layout.resolve(os.fsdecode(path))
+            if self._is_shared(name) and has_other_spelling(name):
+                self._add(Kind.SPELLING, name)
 
     def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **_kwargs: Any) -> None:
         if not is_allowed:
@@ -326,19 +373,36 @@ class Observer:
             self._add(Kind.PATTERN, name)
 
     def _note_which(self, found: object, cmd: Any, *_args: Any, **_kwargs: Any) -> None:
-        if found is None and self._is_own(find_caller()):
+        if found is None and self._needs_program(find_caller()):
             self._add(Kind.PROGRAM, os.fsdecode(cmd))
 
     def _note_command(self, _process: object, args: Any, *_args: Any, shell: bool = False, **kwargs: Any) -> None:
         self._note_copier("subprocess")
         arguments = list(args) if isinstance(args, list | tuple) else [args]
+        directory = os.fsdecode(kwargs.get("cwd") or "")
+        self._watch_programs(arguments, directory, kwargs.get("env"))
         if not shell:
-            shutil.which(arguments.pop(0))
-        self._note_named_files(arguments, os.fsdecode(kwargs.get("cwd") or ""))
+            shutil.which(kwargs.get("executable") or arguments[0])
+            del arguments[0]
+        self._note_named_files(arguments, directory)
 
     def _note_system(self, _status: int, command: Any) -> None:
         self._note_copier("subprocess")
         self._note_named_files([command], "")
+
+    def _note_shell(self, command: Any) -> None:
+        self._watch_programs([command], "", None)
+
+    def _note_spawn(self, file: Any, args: Any, env: Any = None, **_kwargs: Any) -> None:
+        self._watch_programs([file, *args], "", env)
+
+    def _watch_programs(self, arguments: list[Any], directory: str, variables: Any) -> None:
+        if not self._needs_program(find_caller()):
+            self._programs.ignore()
+            return
+        path = (os.environ if variables is None else variables).get("PATH", os.defpath)
+        for name in self._programs.watch(" ".join(map(os.fsdecode, arguments)), directory, os.fsdecode(path)):
+            self._add(Kind.PROGRAM, name)
 
     def _note_named_files(self, arguments: list[Any], directory: str) -> None:
         """Note the missing files that a command names. Its own attempts to open them cannot be seen."""
@@ -357,6 +421,27 @@ class Observer:
             path = path.removeprefix("file:").partition("?")[0]
         if self._is_in_call() and path not in ("", ":memory:"):
             os.path.exists(path)
+
+    def _note_encoded(self, filename: Any) -> None:
+        """Note a missing file that a library is about to pass to C, as h5py does."""
+        package = get_package(sys._getframe(2))
+        is_library = package != "swarm" and package not in sys.stdlib_module_names
+        if is_library and self._is_in_call() and not self._is_shared(os.fsdecode(filename)):
+            os.path.exists(filename)
+
+    def _note_account(self, _key: object) -> None:
+        """Note a lookup in the user or group database, which a sandbox lacks. ``tarfile`` does well without it."""
+        frame = next(iter_frames())
+        if self._is_in_call() and get_package(frame) != "tarfile" and self._is_own(find_caller()):
+            self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
+
+    def _note_finalizer(
+        self, _self: object, _obj: object, callback: Any, *args: Any, exitpriority: int | None = None, **_kwargs: Any
+    ) -> None:
+        """Note a function that a standard pool's process would call when it exits."""
+        is_for_exit = exitpriority is not None or args[2:] not in ((), (None,))
+        if is_for_exit and self._is_in_call() and self._is_own(find_caller()):
+            self._add(Kind.FINALIZER, f"{getattr(callback, '__name__', type(callback).__name__)}()")
 
     def _note_variable(self, variables: Any, key: str) -> None:
         name = os.fsdecode(key)
