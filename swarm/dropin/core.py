@@ -212,7 +212,7 @@ class Core:
         return Globals(has_options=processes.context is not None, initializer=initializer)  # loky sends no options
 
     def _start_own(self, *, is_pool: bool) -> None:
-        if self.starts_here and self.own.is_fork:
+        if self.own.is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
             self._program.keep()
         if self.starts_here and (is_pool or self.own.is_fork):
             self.own.wake()

@@ -4,6 +4,7 @@ import importlib.metadata
 import itertools
 import os
 import re
+import runpy
 import shutil
 import signal
 import subprocess
@@ -100,6 +101,33 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         "sharing.announce() runs on this machine, because its pool uses a queue.",
         "sharing.append() runs on this machine, because its pool uses a manager.",
     ]
+
+
+@pytest.mark.parametrize(
+    ("name", "runs_on_workers"),
+    [
+        ("alarm", True),
+        ("edited_module", True),
+        ("held_global", True),
+        ("joblib_globals", True),
+        ("library_settings", True),
+        ("module_seed", True),
+        ("optimized", True),
+        ("script_classes", True),
+        ("cleared_global", False),
+        ("library_secret", False),
+    ],
+)
+def test_a_part_of_the_differential_suite(caller, tmp_path, name, runs_on_workers):
+    suite = runpy.run_path(str(PROJECT / "scripts/checks/same_result"))
+    directory = shutil.copytree(suite["PROGRAMS"], tmp_path / "programs")
+    (directory / "_pace.py").write_text("ITEMS = range(0, 40, 5)\ndef pause(): pass")
+    program = directory / f"{name}.py"
+    expected = suite["run_program"](program, None, caller.build_environment())
+    found = suite["run_program"](program, "default", caller.build_environment())
+    assert expected.result.exit_code == 0, expected.messages
+    assert (found.result, bool(found.worker_calls)) == (expected.result, runs_on_workers), found.messages
+    assert "may differ" not in found.messages
 
 
 def test_pools_inside_libraries_are_replaced(caller):

@@ -189,7 +189,7 @@ def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller):
         next(one for one in gc.get_objects() if type(one).__name__ == "Bundle").renew()
         print([*counts, pool.apply(count), pool.apply(count)])
     """
-    assert run(caller, source) == [1, 2, 1, 2]
+    assert run(caller, source, "--no-local") == [1, 2, 1, 2]
 
 
 def test_a_pool_connects_again_after_one_that_was_stopped(caller):

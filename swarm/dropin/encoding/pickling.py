@@ -63,15 +63,15 @@ def _load_cloudpickle() -> Any:
 _Base: Any = _load_cloudpickle().Pickler
 
 
-class _Reduced(NamedTuple):
+class Reduced(NamedTuple):
     """A substitute that is loaded as the result of a call."""
 
-    function: Callable[[Any], object]
-    argument: object
+    function: Callable[..., object]
+    args: tuple[object, ...]
 
 
 def _sort_set(constant: object) -> object:
-    return _Reduced(frozenset, sorted(constant, key=repr)) if type(constant) is frozenset else constant
+    return Reduced(frozenset, (sorted(constant, key=repr),)) if type(constant) is frozenset else constant
 
 
 @pin
@@ -132,8 +132,8 @@ class Pickler(_Base):  # type: ignore[misc]
         return data
 
     def reducer_override(self, value: Any) -> Any:
-        if type(value) is _Reduced:
-            return value.function, (value.argument,)
+        if type(value) is Reduced:
+            return value.function, (*value.args,)
         if self._inspect is not None:
             self._inspect(value)
         kind = type(value)
@@ -161,7 +161,7 @@ class Pickler(_Base):  # type: ignore[misc]
             build, args = self.dispatch_table[CodeType](value)
             args = list(args)
             args[_FILENAME_INDEX] = value.co_filename.replace("/./", "/")  # as after "python ./script.py"
-            args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{VOLATILE}{value.co_firstlineno:032}")
+            args[_FIRST_LINE_INDEX] = Reduced(_read_line, (f"{VOLATILE}{value.co_firstlineno:032}",))
             args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)
         reduced = super().reducer_override(value)
@@ -269,6 +269,13 @@ def _has_identity(value: Any) -> bool:
 def dumps(value: object) -> bytes:
     """Pickle a value for a process that has the same main module."""
     return Pickler(vars(sys.modules[MAIN])).dumps(value)
+
+
+def pickle_alone(function: Callable[..., object], args: tuple[object, ...]) -> bytes:
+    """Return a step of a layer. It uses no memo, so it changes neither the other steps nor their fingerprints."""
+    pickler = Pickler({})
+    pickler.fast = True
+    return pickler.dumps((function, args))
 
 
 def is_definition(value: object) -> bool:

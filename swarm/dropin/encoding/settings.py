@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.dropin.encoding.pickling import Pickler
 from swarm.functions.observer import WITHHELD_VARIABLES
 
 __all__: list[str] = []
@@ -24,7 +23,7 @@ def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
     zone = os.environ.get("TZ", os.path.realpath("/etc/localtime").partition("zoneinfo/")[2] or "/etc/localtime")
     filters: Any = warnings.filters
     zone_file = Path(_ZONES, zone.removeprefix(":"))
-    return {
+    settings = {
         "variables": variables,
         "zone": zone,
         "zone_data": zone_file.read_bytes() if zone_file.is_file() else b"",
@@ -34,13 +33,9 @@ def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
         "package": getattr(sys.modules["__main__"], "__package__", None),
         "warnings": [(*rule[:2], f"{rule[2].__module__}:{rule[2].__name__}", *rule[3:]) for rule in filters],
     }
-
-
-def pickle_variables(variables: Mapping[str, str]) -> bytes:
-    """Return a step that sets some variables. It uses no memo, so it may precede steps that were pickled earlier."""
-    pickler = Pickler({})
-    pickler.fast = True
-    return pickler.dumps((os.environ.update, (variables,)))
+    if sys.flags.optimize:  # a needless key would change the fingerprints of later steps
+        settings["optimize"] = sys.flags.optimize
+    return settings
 
 
 def apply_settings(settings: Mapping[str, Any]) -> None:

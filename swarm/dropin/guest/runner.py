@@ -14,7 +14,8 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import ModuleType, SimpleNamespace
+from importlib.machinery import SourceFileLoader
+from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from swarm.content.dropin_format import ERROR, check_format, pin
@@ -25,6 +26,8 @@ from swarm.dropin.encoding.logs import forward_logging
 from swarm.dropin.encoding.pickling import MAIN, dumps
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.encoding.settings import apply_settings, apply_warning_filters
+from swarm.dropin.guest.batches import BatchGlobals
+from swarm.dropin.guest.bindings import is_library
 from swarm.dropin.guest.layers import PROCESS, CallReader, LayerReader, Source
 
 # Tasks name these steps as members of this module.
@@ -42,6 +45,9 @@ __all__: list[str] = []
 _MAX_GROUP_BYTES: Final = 4_000_000
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 
+#: How the standard pool would start its processes: as in ``multiprocessing``, or ``loky``. A first layer sets it.
+start_method: str | None = None
+
 
 class _Loader(LayerReader):
     """The layers of one ``State`` that this process has loaded, and the program's settings."""
@@ -50,17 +56,27 @@ class _Loader(LayerReader):
         super().__init__(number)
         self.settings: Mapping[str, Any] = {}
         self._filters: list[Any] = []
+        self._globals: BatchGlobals | None = None
+        self._chunk = -1
 
-    def load(self, layers: Sequence[Source], load_call: Callable[[], Any]) -> Any:
+    def load(self, layers: Sequence[Source], chunk: int, load_call: Callable[[], Any]) -> Any:
         """Load the new layers, and then a call. What the modules print on import has been printed by the program."""
+        if self._globals is not None and (chunk != self._chunk or len(layers) > self.count):
+            self._globals.restore()
+        self._chunk = chunk
         if len(layers) <= self.count:
             return load_call()
+        random_state = random.getstate()
         added = [rule for rule in warnings.filters if self.count and rule not in self._filters]
         view = get_view()
         with _hide_output(), contextlib.nullcontext() if view is None else view.discard_changes():
             for layer in layers[self.count :]:
                 self.load_layer(layer)
             loaded = load_call()
+        if start_method == "fork":  # it would have undone a module's seed
+            random.setstate(random_state)
+        elif start_method == "loky":
+            self._globals = BatchGlobals()
         self._filters = apply_warning_filters(self.settings, added)
         if "logging" in self.settings:
             forward_logging(self.settings["logging"])
@@ -156,7 +172,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
             if index and not group.prepare_next():
                 break
             try:
-                function, scope, args, kwargs = _process.loader.load(layers, functools.partial(group.load, *call))
+                load_call = functools.partial(group.load, *call)
+                function, scope, args, kwargs = _process.loader.load(layers, call[0], load_call)
                 with watch_call(index, (function, args, kwargs)), (scope or contextlib.nullcontext)():
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
@@ -204,6 +221,21 @@ def begin(settings: Mapping[str, Any]) -> None:
     _prepare_process()
     _process.loader.settings = settings
     apply_settings(settings)
+    if "optimize" in settings:
+        _optimize_imports(settings["optimize"])
+
+
+@functools.cache
+def _optimize_imports(level: int) -> None:
+    """Compile the program's modules as ``-O`` does. Packages keep their bytecode, because compiling them is slow."""
+    get_code = SourceFileLoader.get_code
+
+    def get_optimized(loader: SourceFileLoader, name: str) -> CodeType | None:
+        if is_library(loader.path) or name.partition(".")[0] == "swarm":
+            return get_code(loader, name)
+        return compile(loader.get_data(loader.path), loader.path, "exec", dont_inherit=True, optimize=level)
+
+    SourceFileLoader.get_code = get_optimized  # type: ignore[method-assign, assignment]
 
 
 @functools.cache

@@ -60,11 +60,13 @@ def list_dependencies(state: State, pool: PoolSettings, settings: Mapping[str, A
         "the choice of workers": basis.choice,
     }
     values |= {description: settings[name] for name, description in _SETTINGS.items()}
+    if "optimize" in settings:
+        values["the option -O"] = settings["optimize"]
     values |= {f"the variable {name}": value for name, value in basis.variables.items()}
     if not ARGUMENT_READERS.isdisjoint(state.names):
         values["the command line"] = sys.argv
     if basis.is_fork:
-        values["the seed of NumPy"] = _read_seeded_state()
+        values["the seed of NumPy"] = read_seeded_state()
     modules = frozenset(state.modules)
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())
@@ -90,7 +92,7 @@ def _digest_file(file: Path) -> bytes:
     return identity.digest if identity.digest and identity.changed_ns < STARTED_NS else os.urandom(16)
 
 
-def _read_seeded_state() -> object:
+def read_seeded_state() -> object:
     """Return the state of NumPy's global generator if the program has seeded that. A fork inherits it."""
     generator = getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None)
     if generator is None or getattr(generator._bit_generator, "_seed_seq", None) is not None:

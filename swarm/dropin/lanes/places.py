@@ -25,7 +25,7 @@ from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
-from swarm.dropin.encoding.settings import pickle_variables
+from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
@@ -39,6 +39,7 @@ from swarm.dropin.lanes.stragglers import Stragglers
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import LAUNCH, Placement
 from swarm.errors import ApiError, ConfigurationError
@@ -135,6 +136,14 @@ class OtherMachines(SharedSwarm):
         self._relay: OutputRelay | None = None
         self._succession = Succession()
         self._is_graceful = False
+        context = pool.processes.context
+        self._imitates_fork: Final = context is not None and context.get_start_method() == "fork"
+
+    @property
+    def project(self) -> Project:
+        """The code that ``find_route`` has chosen."""
+        assert self._code is not None  # noqa: S101
+        return self._code[0]
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
         self._succession = resources.enter_context(hold_succession())
@@ -154,6 +163,13 @@ class OtherMachines(SharedSwarm):
         self.variables.note_data(data)
         if findings := self._secrets.check(data, subject):
             NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
+
+    def has_secret(self, data: bytes) -> bool:
+        """Return whether ``check`` would refuse a pickle, or warn of it."""
+        try:
+            return bool(self._secrets.check(data, ""))
+        except ConfigurationError:
+            return True
 
     def read_settings(self, program: Globals) -> dict[str, Any]:
         named = self._named_variables
@@ -176,7 +192,7 @@ class OtherMachines(SharedSwarm):
         if self._words is None:
             self._words = self._code[0].list_words()
         released = self.variables.add_words(self._words | state.words)
-        return Layer(pickle_variables(released), [], []) if released else None
+        return Layer(pickle_alone(os.environ.update, (released,)), [], []) if released else None
 
     def announce(self, layer: Layer, state: State) -> None:
         """Say what a layer has, before it is sent."""
@@ -293,6 +309,8 @@ class OtherMachines(SharedSwarm):
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
             project = _collect(sorted(self._modules | new), self.layout)
+            if self._imitates_fork:
+                project = restore_imported(project)
             self._words = None
             self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
         for module in sorted(new & state.own_modules):

@@ -20,6 +20,7 @@ from swarm.dropin.guest.own import Invocation
 from swarm.dropin.lanes import shared_files
 from swarm.dropin.lanes.earlier import EarlierResults
 from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
+from swarm.dropin.lanes.imitation import Imitation
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.lanes.names import name_program
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
@@ -29,7 +30,7 @@ from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.dropin.pickles.state import Global, Layer, State
+from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import Placement
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain
@@ -82,7 +83,10 @@ class Sender:
         self._layers: list[Part] = []
         self._settings = self.place.read_settings(program)
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
-        self._compared: set[Global] = set()
+        self._imitation: Imitation | None = None
+        if isinstance(self.place, OtherMachines):
+            self._imitation = Imitation(self._pool, self.place, program, self._state)
+            self._unsent.append(Layer(self._imitation.pickle_start(), [], []))
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
         self._has_arguments = False
@@ -91,6 +95,7 @@ class Sender:
 
     def release(self) -> None:
         self._state.release()
+        self._imitation = None
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
@@ -225,8 +230,6 @@ class Sender:
             self._send_layers(name)
             return
         part = self._parts.find(self._pickle_initializer(self._state))
-        if self._is_late:
-            self.program.check_initializer(self._state)
         self.place.check(part.read() if part.upload is None else b"", "the initializer")
         self._send_layers(name)
         self._upload(part, MIN_PART_BYTES)
@@ -248,10 +251,9 @@ class Sender:
             raise ConfigurationError("the pool was interrupted while it read the globals; create a new one")
         self._is_interrupted = True
         self._unsent += filter(None, [self._state.take_layer()])
+        if self._imitation is not None:
+            self._imitation.check_calls()
         self._is_interrupted = False
-        if self._is_late:
-            self.program.check_unchanged(self._state, self._state.values.keys() - self._compared)
-            self._compared.update(self._state.values)
         if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
             self._has_arguments = True
             step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
@@ -259,6 +261,11 @@ class Sender:
             self._unsent.append(Layer(step, ["sys.argv"], []))
         self.count_processes()  # nothing is sent without both consents
         self.place.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
+        if self._imitation is not None:
+            self._is_interrupted = True
+            self._unsent += self._imitation.take_layers()
+            self._is_interrupted = False
+            self.place.find_route(name, self._state, self.lane.get_run())
         if variables := self.place.release_variables(self._state):
             self._unsent.insert(0, variables)  # modules read them on import
         for layer in self._unsent:

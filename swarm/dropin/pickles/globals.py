@@ -10,10 +10,11 @@ import contextlib
 import itertools
 import os
 import pkgutil
+import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ __all__: list[str] = []
 _INITIALIZER: Final = "the initializer"
 #: A global of these types can change only by being bound again, which a state does not see.
 _CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
+_TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
 _numbers: Final = itertools.count(1)
 
 
@@ -49,6 +51,7 @@ class Globals:
         lock: Guards that.
         environment: The program's variables.
         settings: Its other settings. Some belong to the thread that creates the pool.
+        handlers: Its handlers for the signals of timers.
         digest_s: The time that the digests have taken, which is a measure of the globals' size.
         script: The main module, if the own lane's processes import it again.
     """
@@ -59,6 +62,7 @@ class Globals:
         self.lock: Final = threading.RLock()
         self.environment: Final = dict(os.environ)
         self.settings: Final = read_settings({})
+        self.handlers: Final = {one: found for one in _TIMER_SIGNALS if callable(found := signal.getsignal(one))}
         self.script: Script | None = None
         self.digest_s = 0.0
         self.is_released = False
@@ -77,6 +81,7 @@ class Globals:
         with self.lock:
             self.is_released = True
             self.state.release()
+            self.handlers.clear()
             self._pickler = None
             self._whole = None
             self._initializer = None
@@ -85,7 +90,7 @@ class Globals:
 
     def keep(self) -> None:
         """Preserve the present values for comparisons. Call this just before the own lane's processes are forked."""
-        self._keeper = Keeper(self._digest_by_name)
+        self._keeper = Keeper(self._answer)
 
     def digest(self) -> None:
         """Give the state the fingerprints of the initializer and of the new globals, as the own lane has them."""
@@ -94,8 +99,7 @@ class Globals:
         asked: dict[Global | None, str] = {}
 
         def ask(key: Global, value: object) -> None:
-            is_constant = type(value) in _CONSTANT_TYPES and "." not in key.name
-            if self._keeper is not None and not is_constant:
+            if self._keeper is not None and not _is_constant(key, value):
                 self._keeper.ask(key)  # it works while this process does
                 asked[key] = describe_global(key, value)
 
@@ -110,23 +114,30 @@ class Globals:
             if self._keeper is not None and (digest := self._keeper.read_answer()):
                 self._inherited[key] = digest
                 state.fingerprints[description] += digest
-        if self.script is not None and self._find_diverging():
+        if self.script is not None and self._find_diverging(state.values):
             state.add_fingerprint("the script", self.script.source)
 
-    def check_unchanged(self, sent: State, keys: Iterable[Global]) -> None:
-        """Raise ``NeedsThisMachine`` unless the own lane has the same values of some globals as another state."""
-        if name := self._find_diverging():
-            raise NeedsThisMachine(f"a global that new interpreters may have with another value ({name})")
+    def find_change(self, sent: State, keys: Iterable[Global | None]) -> str | None:
+        """Describe a global that another state has with another value than the own lane. None is the initializer."""
+        if name := self._find_diverging(self.state.values | sent.values):
+            return f"a global that new interpreters may have with another value ({name})"
         for key in keys:
-            value = sent.values[key]
-            digest = self._inherited.get(key) or self.state.digests.get(key)
-            is_known = digest is None or digest == sent.fingerprints.get(describe_global(key, value))
-            if not is_known and digest != sent.digest_again(key, value):
-                raise NeedsThisMachine(f"a global that has changed since the pool was created ({key})")
+            value = self._initializer if key is None else sent.values[key]
+            digest = None if value is None else self._find_inherited(key, value)
+            fingerprint = None if key is None else sent.fingerprints.get(describe_global(key, value))
+            if digest not in (None, fingerprint) and digest != sent.digest_again(key, value):
+                if key is None:
+                    return "arguments for its initializer that have changed since it was created"
+                return f"a global that has changed since the pool was created ({key})"
+        return None
 
-    def check_initializer(self, sent: State) -> None:
-        if (digest := self._inherited.get(None)) and digest != sent.digest_again(None, self._initializer):
-            raise NeedsThisMachine("arguments for its initializer that have changed since it was created")
+    def run_as_inherited(self, function: Callable[[], bytes]) -> bytes:
+        """Call a function in a process that has the state of the own lane's forks, or without those, in this one."""
+        with self.lock:
+            if self._keeper is None:
+                return function()
+            self._keeper.ask(function)
+            return self._keeper.read_answer() or b""
 
     def list_missing(self, inherited: frozenset[str]) -> Sequence[bytes]:
         """Return the layers for processes that have some names of the main module."""
@@ -158,7 +169,20 @@ class Globals:
                     self._layers.append(self._whole.pickle_step(initializer, *initargs))
             return tuple(self._layers)
 
-    def _digest_by_name(self, key: Global | None) -> bytes | None:
+    def _find_inherited(self, key: Global | None, value: object) -> bytes | None:
+        """Return the digest of a global as the own lane has it, if that is known."""
+        with self.lock:
+            if digest := self._inherited.get(key) or (key and self.state.digests.get(key)):
+                return digest
+            # The digest of a function would include its cache, which is never sent.
+            if self._keeper is None or (key and (_is_constant(key, value) or hasattr(type(value), "cache_info"))):
+                return None
+            self._keeper.ask(key)
+            return self._keeper.read_answer()
+
+    def _answer(self, key: Global | Callable[[], bytes] | None) -> bytes | None:
+        if callable(key):
+            return key()
         if key is None:
             return self.state.digest_again(None, self._initializer)
         try:
@@ -167,11 +191,11 @@ class Globals:
             return None
         return value if value is None else self.state.digest_again(key, value)
 
-    def _find_diverging(self) -> str | None:
+    def _find_diverging(self, values: Mapping[Global, object]) -> str | None:
         """Return a global that calls use, and that the script may change in code which only the program runs."""
         if self.script is None:
             return None
-        values = dict(self.state.values)  # another thread may be adding to it
+        values = dict(values)  # another thread may be adding to it
         changed: set[str] = set()
         for owner, names in self.script.changes.items():
             if Global(MAIN, owner) not in values:
@@ -193,3 +217,7 @@ class Globals:
             with contextlib.suppress(Exception):  # the call then gets a NameError, as in a standard pool
                 Pickler(known).dumps(value)  # after a failure, the shared pickler would refer to what was never sent
                 yield self._pickler.dumps((add_global, (key.name, value)))
+
+
+def _is_constant(key: Global, value: object) -> bool:
+    return type(value) in _CONSTANT_TYPES and "." not in key.name

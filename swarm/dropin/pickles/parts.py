@@ -119,6 +119,7 @@ class CallPickler:
         """Return a call's parts, of which the first is its function, and the pickle of its arguments."""
         chain = self._chain
         if not chain or chain[0].value is not function:
+            self._state.add_called(function)
             self._link(0, function, self._pickle((function, self._scope), 0))
         count = 1
         if are_plain(args, kwargs):

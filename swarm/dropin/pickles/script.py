@@ -17,7 +17,7 @@ __all__: list[str] = []
 
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")
-_CHANGING_METHODS: Final = frozenset(
+CHANGING_METHODS: Final = frozenset(
     {"add", "append", "clear", "extend", "insert", "pop", "read", "remove", "setdefault", "sort", "update"}
 )
 
@@ -72,7 +72,7 @@ def _list_changed(statement: ast.stmt) -> Iterator[str]:
             yield from node.names
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
             yield from _list_path(node)
-        elif isinstance(node, ast.Attribute) and node.attr in _CHANGING_METHODS:
+        elif isinstance(node, ast.Attribute) and node.attr in CHANGING_METHODS:
             yield from _list_path(node.value)
 
 

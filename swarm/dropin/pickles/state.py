@@ -23,7 +23,7 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from multiprocessing.pool import Pool
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding import library_options
@@ -47,6 +47,7 @@ from swarm.privacy.variables import list_words
 
 __all__: list[str] = []
 
+GENERATOR_TYPES: Final = frozenset({"Generator", "Random", "RandomState"})
 _GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"})
 #: With these, code can reach any global of its own module, or of another.
 _OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
@@ -95,6 +96,7 @@ class State:
         values: The globals that have been found.
         digests: Those of them that ``digest_globals`` has digested, if that was possible.
         stored: Those that the code assigns to.
+        called: The functions of the calls, in order. A class stands for its instances.
         line: The line of the main module that was running.
     """
 
@@ -114,6 +116,7 @@ class State:
         self.values: Final[dict[Global, object]] = {}
         self.digests: Final[dict[Global, bytes | None]] = {}
         self.stored: Final[set[Global]] = set()
+        self.called: Final[dict[object, object]] = {}
         self.line: Final[int] = _find_main_line() if origin is None else origin.line
         self._check: Final = check or (lambda _data, _subject: None)
         self._is_checked: Final = check is not None
@@ -139,11 +142,35 @@ class State:
         self._is_complete = True
         #: The globals of the main module that a process gets by running its statements.
         self._unpicklable: Final[dict[str, object]] = {}
+        #: The classes that those statements define.
+        self._defined: Final[set[str]] = set()
         self._pickler: Final = Pickler(self._unpicklable)
 
     def pickle_part(self, value: object, earlier: Sequence[Pickled] = ()) -> Pickled:
         """Pickle a function or arguments, and note the globals that they use."""
         return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
+
+    def add_called(self, function: Any) -> None:
+        while type(function) is functools.partial:
+            function = function.func
+        if type(function) is MethodType:
+            function = function.__func__
+        if not is_definition(function):
+            function = type(function)
+        self.called.setdefault(function.__code__ if type(function) is FunctionType else id(function), function)
+
+    def list_scanned(self) -> list[FunctionType]:
+        """Return the imported functions that calls can reach."""
+        return [value for value in self._scanned.values() if type(value) is FunctionType]
+
+    def find_global(self, value: object) -> Global | None:
+        """Return a global that is bound to a container, or to an instance of one of the program's classes."""
+        if issubclass(type(value), dict | list | set | SimpleNamespace) or is_own(type(value).__module__):
+            for module, namespace in self._namespaces.items():
+                for name, one in namespace.items():
+                    if one is value and not name.startswith("__"):
+                        return Global(module, name)
+        return None
 
     def follow(self) -> None:
         """Note what the origin's pickles use, as if this state had made them."""
@@ -166,6 +193,7 @@ class State:
         for namespace in self._namespaces.values():
             namespace.clear()
         self.values.clear()
+        self.called.clear()
         self._found.clear()
         self._pending.clear()
         self._scanned.clear()
@@ -195,10 +223,11 @@ class State:
             raise NeedsThisMachine(SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
+        attributes = [(layers.set_global, (MAIN, *one)) for one in self._adopt_classes(values)]
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
         ordered = (*(key for key, value in values.items() if not _is_data(value)), *reversed(data))
-        assignments = [(layers.set_global, (*key, values[key])) for key in ordered]
+        assignments = [(layers.set_global, (*key, values[key])) for key in ordered] + attributes
         pickles = self._pickler.dumps_all([*assignments, *self._take_options()], prefix=b"".join(steps))
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
@@ -253,6 +282,8 @@ class State:
 
     def _try_pickling(self, key: Global, value: object) -> bool:
         """Pickle a global by itself, to check it and to find what it uses."""
+        if any(base.__name__ == "CDLL" for base in type(value).__mro__):  # its pickle cannot be loaded
+            return False
         try:
             data = Pickler(self._list_known(key), self._inspect).dumps(value)
         except NeedsThisMachine as exc:
@@ -281,6 +312,17 @@ class State:
         for key, value in failures.items():
             yield self.pickle_step(layers.check_global, *key, type(value).__qualname__)
 
+    def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[str, object]]:
+        """Send by name the classes that running the script has defined, and yield their attributes, which may differ.
+
+        A global that cannot be pickled may refer to such a class, so a copy would be a second one.
+        """
+        for key, value in values.items():
+            is_defined = key.module == MAIN and key.name in self._defined and issubclass(type(value), type)
+            if is_defined and find_main_name(value, self._namespaces[MAIN]) == key.name:
+                self._unpicklable[key.name] = value
+                yield from ((f"{key.name}.{name}", member) for name, member in _list_attributes(value) if name)
+
     def _compile_script(self, names: set[str]) -> CodeType:
         """Compile the statements of the main module that had run, outside of its guard, and that set some globals."""
         file = str(self._namespaces[MAIN].get("__file__"))
@@ -293,6 +335,7 @@ class State:
         stored = list_bound(code)
         if missing := names - (stored - guarded):
             raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
+        self._defined.update({one.name for one in statements if isinstance(one, ast.ClassDef)} - guarded)
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
         self.names.update(code.co_names)
         source = ast.unparse(ast.Module(statements, []))
@@ -312,7 +355,7 @@ class State:
         else:
             self._add_module(getattr(value, "__module__", None))
             if name := find_main_name(value, self._namespaces[MAIN]):
-                self._add_global(MAIN, name.partition(".")[0])
+                self.add_global(MAIN, name.partition(".")[0])
             self._scan(value)
         if (self.measure(), len(self._scanned)) != earlier:
             self._found.append(value)
@@ -320,7 +363,7 @@ class State:
     def _add_module(self, name: object) -> None:
         if isinstance(name, str) and name != MAIN and name not in self.modules:
             self.modules.add(name)
-            if _is_own(name):
+            if is_own(name):
                 self.own_modules.add(name)
 
     def _refer_to(self, module: str) -> None:
@@ -329,7 +372,7 @@ class State:
             self._referenced.add(module)
             self._is_complete = False
 
-    def _add_global(self, module: str, name: str) -> None:
+    def add_global(self, module: str, name: str) -> None:
         if name.startswith("__") and (module != MAIN or name in ("__builtins__", "__loader__", "__spec__")):
             return
         namespace = self._namespaces.get(module, {})
@@ -342,7 +385,7 @@ class State:
         if key not in self._visited:
             self._visited.add(key)
             self.values[key] = value
-            if type(value).__name__ in ("Generator", "Random", "RandomState"):
+            if type(value).__name__ in GENERATOR_TYPES:
                 self.generators.add(str(key))
             self._pending.append((key, value))
 
@@ -352,14 +395,14 @@ class State:
         if id(identity) in self._scanned:
             return
         self._scanned[id(identity)] = identity
-        if type(value) is FunctionType and _is_own(module := value.__globals__.get("__name__", "")):
+        if type(value) is FunctionType and is_own(module := value.__globals__.get("__name__", "")):
             self._scan_code(value.__code__, module)
             if module == MAIN and self._is_checked:  # reading the source is slow
                 self._check(describe_function(value), f"the global {value.__qualname__.partition('.')[0]}")
         module = getattr(value, "__module__", None)
         if module == MAIN and isinstance(value, type):
             _check_class_hooks(value)
-        if module != MAIN and isinstance(module, str) and _is_own(module):  # it is pickled by name
+        if module != MAIN and isinstance(module, str) and is_own(module):  # it is pickled by name
             self._scan_members(value, module)
 
     def _scan_members(self, owner: Any, module: str) -> None:
@@ -374,14 +417,14 @@ class State:
         namespace = vars(sys.modules[module])
         names = _list_globals(code, namespace)
         for name in names:
-            self._add_global(module, name)
+            self.add_global(module, name)
         # What a process stores must not be overwritten by a later layer, if the program binds the same name.
         stored = {Global(module, one.argval) for one in _list_steps(code) if one.opname == "STORE_GLOBAL"}
         self.stored.update(stored)
         self._visited.update(stored)
         if not _ATTRIBUTE_LOOKUPS.isdisjoint(code.co_names):
             for other in map(namespace.get, names):
-                if type(other) is ModuleType and _is_own(other.__name__):
+                if type(other) is ModuleType and is_own(other.__name__):
                     self.names.update(vars(other))
         for name in _list_imports(code, namespace):
             self._refer_to(name)
@@ -400,15 +443,15 @@ class State:
         self._is_complete = True
         if "__subclasses__" in self.names:
             for kind in [value for value in self._scanned.values() if isinstance(value, type)]:
-                subclasses: list[type] = type.__subclasses__(kind) if _is_own(kind.__module__) else []
+                subclasses: list[type] = type.__subclasses__(kind) if is_own(kind.__module__) else []
                 for subclass in subclasses:
                     self._add_module(subclass.__module__)
-                    self._add_global(subclass.__module__, subclass.__name__)
+                    self.add_global(subclass.__module__, subclass.__name__)
         for module in sorted(self._referenced & sys.modules.keys()):
             for name in sorted(self.names & vars(sys.modules[module]).keys()):
                 submodule = f"{module}.{name}"
-                if _is_own(module):
-                    self._add_global(module, name)
+                if is_own(module):
+                    self.add_global(module, name)
                 elif submodule in sys.modules and submodule not in self._submodules:
                     self._submodules.add(submodule)
                     self._refer_to(submodule)
@@ -427,10 +470,10 @@ def _list_own_modules() -> list[str]:
 
 @functools.lru_cache(maxsize=1)
 def _select_own(names: tuple[str, ...]) -> list[str]:
-    return list(filter(_is_own, names))
+    return list(filter(is_own, names))
 
 
-def _is_own(name: str) -> bool:
+def is_own(name: str) -> bool:
     """Return whether a loaded module belongs to the program, rather than to Python or an installed package."""
     module = sys.modules.get(name)
     if name == MAIN or type(module) is not ModuleType:
@@ -481,7 +524,7 @@ def _check_class_hooks(kind: type) -> None:
     """Raise ``NeedsThisMachine`` if unpickling a class would run the program's code, before the class is complete."""
     hooks = [base.__init_subclass__ for base in kind.__mro__[1:]]
     for hook in (*hooks, type(kind).__new__, type(kind).__init__):
-        if _is_own(getattr(hook, "__module__", None) or ""):
+        if is_own(getattr(hook, "__module__", None) or ""):
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
 
 

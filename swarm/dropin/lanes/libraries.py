@@ -1,0 +1,112 @@
+"""The sending of what the program has changed in libraries."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Final
+
+from swarm.code.packing import Project
+from swarm.code.usage import find_distribution, list_referenced, list_required
+from swarm.dropin.encoding.pickling import MAIN, pickle_alone
+from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes
+from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
+from swarm.dropin.pickles.state import Layer, State, is_own
+
+__all__: list[str] = []
+
+
+class Libraries:
+    """The changes that a pool's own processes have, for the libraries that its calls can use.
+
+    Args:
+        initializer: The qualified name of the pool's initializer. Workers repeat what it does.
+        refuse: Gets the description of a change that cannot be sent.
+    """
+
+    def __init__(self, program: Globals, place: OtherMachines, initializer: str, refuse: Callable[[str], None]) -> None:
+        self._program: Final = program
+        self._place: Final = place
+        self._initializer: Final = initializer
+        self._refuse: Final = refuse
+        self._compared: Final[set[Variable]] = set()
+        self._changed: Final[set[str]] = set()
+
+    def take_layer(self, state: State) -> Layer | None:
+        """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
+        project = self._place.project
+        all_sites = list(list_sites(state.list_loaded()))
+        sites = [site for site in all_sites if self._is_inherited(site, project)]
+        used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project)
+        changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
+        self._report_unseen([site for site in sites if site.target.module in used], state)
+        uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
+        return _build_layer([change for change in changes if self._may_send(change, uncertain)], state)
+
+    def _is_inherited(self, site: Site, project: Project) -> bool:
+        """Return whether the pool's own processes would have a site's effect, but workers would not."""
+        function = site.use.function
+        if f"{site.module}.{function}" == self._initializer or (not function and site.module in project.modules):
+            return False
+        return self._program.script is None or not (function or self._is_in_main_block(site))
+
+    def _is_in_main_block(self, site: Site) -> bool:
+        """Return whether new interpreters skip a site when they import the script."""
+        script = self._program.script
+        return script is not None and site.module == MAIN and script.is_guarded(site.use.line)
+
+    def _find_changes(self, candidates: Iterable[Variable]) -> list[Change]:
+        variables = [one for one in dict.fromkeys(candidates) if one not in self._compared]
+        self._compared.update(variables)
+        try:
+            changes = find_changes(variables, self._program.run_as_inherited) if variables else []
+        except ComparisonFailed:
+            self._changed.update(map(str, variables))
+            self._refuse(f"a setting that cannot be compared with its default ({variables[0]})")
+            return []
+        self._changed.update(str(change.variable) for change in changes)
+        return changes
+
+    def _may_send(self, change: Change, uncertain: Collection[str]) -> bool:
+        name = str(change.variable)
+        if name in uncertain:
+            self._refuse(f"a setting that new interpreters may have with another value ({name})")
+        elif change.data is None or any(map(is_own, change.list_modules())):
+            self._refuse(f"a setting that cannot be sent ({name})")
+        elif change.may_be_secret() or self._place.has_secret(change.data):
+            self._refuse(f"a setting that may be secret ({name})")
+        else:
+            return True
+        return False
+
+    def _report_unseen(self, sites: Sequence[Site], state: State) -> None:
+        """Name the setters that the script has certainly called, and whose effect was not found."""
+        for site in sites:
+            has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
+            is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
+            if site.is_setter and has_run and not is_seen and site.target.path[-1] not in state.names:
+                notice = f"Results may differ: workers lack the effect of {site.target}()."
+                NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
+
+
+def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
+    steps = {str(change.variable): b"" for change in changes}
+    for change in changes:
+        steps[str(change.variable)] += pickle_alone(*change.build_step())
+        state.modules.update(change.list_modules())
+    for name, data in steps.items():
+        state.add_fingerprint(f"the setting {name}", data)
+    return Layer(b"".join(steps.values()), sorted(steps), []) if steps else None
+
+
+def _select_used(modules: set[str], project: Project) -> set[str]:
+    """Return those of some modules that belong to Python, or to a package that the calls can reach."""
+    used = {module for module in modules if module.partition(".")[0] in sys.stdlib_module_names}
+    if modules - used:
+        required = list_required(project.imported).values()
+        reachable = {*required, *list_referenced(required)}
+        used.update(module for module in modules - used if find_distribution(module) in reachable)
+    return used

@@ -1,0 +1,93 @@
+"""The state that a call reads from its process, and leaves there for later calls, as far as its source shows."""
+
+from __future__ import annotations
+
+import inspect
+import random
+from collections.abc import Iterator, Mapping
+from types import FunctionType, MethodType
+from typing import Any, Final
+
+from swarm.dropin.encoding.pickling import is_definition
+from swarm.dropin.pickles.state import GENERATOR_TYPES, Global, is_own
+from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
+
+__all__: list[str] = []
+
+_SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
+
+
+class Effects:
+    """The effects of a function, including those of the program's functions and classes that it names.
+
+    Attributes:
+        read: The program's globals that it uses, apart from definitions.
+        assigned: Those that it binds.
+        changed: Those that it changes in place.
+        draws: The modules from whose global generators it draws.
+        has_seed: It seeds or creates a generator.
+    """
+
+    def __init__(self, function: object) -> None:
+        self.read: Final[set[Global]] = set()
+        self.assigned: Final[set[Global]] = set()
+        self.changed: Final[set[Global]] = set()
+        self.draws: Final[set[str]] = set()
+        self.has_seed = getattr(function, "__name__", None) in _SEEDING
+        visited = set()
+        pending = list(list_functions(function))
+        while pending:
+            function = pending.pop()
+            if function not in visited and is_own(function.__globals__.get("__name__", "")):
+                visited.add(function)
+                for use in list_function_uses(function.__code__):
+                    pending += list_functions(self._add(use, function.__globals__))
+
+    def _add(self, use: Use, namespace: Mapping[str, Any]) -> object:
+        """Record a use, and return the program's object that it names."""
+        module, path = use.locate(namespace)
+        if not path:
+            return None
+        value = get_namespace(module).get(path[0])
+        if use.action is Action.CALL and path[-1] in _SEEDING:
+            self.has_seed = True
+        elif generator := find_generator(value):
+            self.draws.add(generator)
+        if not is_own(module):
+            return None
+        key = Global(module, path[0])
+        if use.action is Action.ASSIGN and len(path) == 1:
+            self.assigned.add(key)
+        elif use.action in (Action.ASSIGN, Action.CHANGE) or _changes_when_used(value):
+            self.changed.add(key)
+        elif not is_definition(get_namespace(module).get(path[0], get_namespace("builtins").get(path[0]))):
+            self.read.add(key)
+        return value
+
+
+def list_functions(value: Any) -> Iterator[FunctionType]:
+    """Yield a function and those that it wraps, or the methods of a class or of an object."""
+    if type(value) is MethodType:
+        value = value.__self__
+    if type(value) is FunctionType:
+        yield value
+    elif is_definition(value) or is_own(str(type(value).__module__)):
+        for kind in inspect.getmro(value if issubclass(type(value), type) else type(value)):
+            members = (getattr(one, "__func__", one) if callable(one) else one for one in list(vars(kind).values()))
+            yield from (member for member in members if type(member) is FunctionType)
+    if is_definition(value) and (wrapped := getattr(value, "__wrapped__", value)) is not value:
+        yield from list_functions(wrapped)
+
+
+def find_generator(value: Any) -> str | None:
+    """Return the module whose global generator a function, such as ``random.gauss``, belongs to."""
+    owner = getattr(value, "__self__", None) if inspect.isroutine(value) else None
+    if owner is random._inst:
+        return "random"
+    if owner is not None and owner is get_namespace("numpy.random.mtrand").get("_rand"):
+        return "numpy.random"
+    return None
+
+
+def _changes_when_used(value: object) -> bool:
+    return type(value).__name__ in GENERATOR_TYPES or hasattr(type(value), "__next__")

@@ -1,0 +1,145 @@
+"""The comparison of libraries' variables with those of a new interpreter, and the steps that repeat the changes."""
+
+from __future__ import annotations
+
+import functools
+import operator
+import pickle
+import pickletools
+import pkgutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from swarm.dropin.encoding.pickling import Reduced
+from swarm.dropin.pickles import library_values
+from swarm.dropin.pickles.library_sites import Variable
+from swarm.dropin.pickles.library_values import Address, Description
+from swarm.formatting.secrets import is_sensitive_name
+from swarm.privacy.known import MIN_SECRET_CHARS
+from swarm.privacy.values import has_suspect_name, is_plain, is_random
+
+__all__: list[str] = []
+
+_IMPORT_TIMEOUT_S: Final = 120
+_TEXT_OPERATIONS: Final = frozenset({"BINUNICODE", "BINBYTES", "SHORT_BINBYTES"})
+
+
+class ComparisonFailed(Exception):
+    """It is not known whether some variables have been changed."""
+
+
+class Change(NamedTuple):
+    """A value that differs from that of a new interpreter.
+
+    Attributes:
+        keys: Its place within the variable's dictionaries.
+        data: Its pickle, or None if it has none, or has been removed.
+        is_list: It is a list in both interpreters, so other objects may refer to it.
+        has_default: It replaces some text. A library has no default for a user's credentials.
+    """
+
+    variable: Variable
+    keys: tuple[object, ...]
+    data: bytes | None
+    is_list: bool = False
+    has_default: bool = False
+
+    def list_modules(self) -> set[str]:
+        """Return the modules that its pickle names."""
+        names = (str(name) for code, name, _ in pickletools.genops(self.data or b".") if code.name == "GLOBAL")
+        return {name.partition(" ")[0] for name in names}
+
+    def may_be_secret(self) -> bool:
+        """Return whether its name suggests a secret, or it has any text that is not plainly harmless."""
+        texts = _list_texts(self.data)
+        is_plain_text = all(len(text) < MIN_SECRET_CHARS or is_plain(text) for text in texts)
+        if any(map(is_random, texts)) or not (is_plain_text or self.has_default):
+            return True
+        has_value = any(value for code, value, _ in pickletools.genops(self.data or b".") if code.name != "PROTO")
+        names = [self.variable.setter or self.variable.path[-1], *map(str, self.keys)]
+        if len(texts) > 1:  # some may be the keys of a dictionary
+            names += texts
+        return has_value and any(has_suspect_name(name) or is_sensitive_name(name) for name in names)
+
+    def build_step(self) -> tuple[Callable[..., object], tuple[object, ...]]:
+        """Return a function and its arguments. They name only the standard library, so any worker can run them."""
+        module, path, setter, _ = self.variable
+        value = Reduced(pickle.loads, (self.data,))
+        if setter is not None:
+            return operator.call, (_refer(module, (setter,)), value)
+        keys = (*self.keys, slice(None)) if self.is_list else self.keys
+        if not keys:
+            return setattr, (_refer(module, path[:-1]), path[-1], value)
+        owner = _refer(module, path)
+        for key in keys[:-1]:
+            owner = Reduced(operator.getitem, (owner, key))
+        return operator.setitem, (owner, keys[-1], value)
+
+
+def find_changes(variables: Sequence[Variable], read: Callable[[Callable[[], bytes]], bytes]) -> list[Change]:
+    """Compare some variables with their values after an import. ``read`` runs a function where the program has them.
+
+    Raises:
+        ComparisonFailed: One of the two processes has given no answer.
+    """
+    addresses = tuple(dict.fromkeys(variable.address for variable in variables))
+    answer = read(functools.partial(library_values.describe_variables, addresses))
+    if not answer.startswith(library_values.HEADER):
+        raise ComparisonFailed
+    present = pickle.loads(answer.removeprefix(library_values.HEADER))  # noqa: S301 -- the program's own
+    try:
+        imported = _describe_imported(tuple(present)) if present else {}
+    except (OSError, subprocess.SubprocessError) as exc:
+        raise ComparisonFailed from exc
+    changes: list[Change] = []
+    for variable in variables:
+        if variable.address in present:
+            changes += _compare(variable, (), imported.get(variable.address), present[variable.address])
+    return list(dict.fromkeys(change._replace(variable=change.variable._replace(may_grow=True)) for change in changes))
+
+
+@functools.lru_cache(maxsize=16)
+def _describe_imported(addresses: tuple[Address, ...]) -> Mapping[Address, Description]:
+    with tempfile.TemporaryFile() as file:
+        subprocess.run(
+            [sys.executable, "-P", library_values.__file__],
+            input=pickle.dumps((sys.path, addresses, file.fileno())),
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            pass_fds=[file.fileno()],
+            timeout=_IMPORT_TIMEOUT_S,
+            check=True,
+        )
+        file.seek(len(library_values.HEADER))
+        descriptions: Mapping[Address, Description] = pickle.load(file)  # noqa: S301 -- that interpreter's
+    return descriptions
+
+
+def _compare(variable: Variable, keys: tuple[Any, ...], old: Description | None, new: Description) -> Iterator[Change]:
+    kind, digest, data, items = new
+    if old is None:
+        if variable.may_grow:
+            yield Change(variable, keys, data)
+        return
+    old_kind, old_digest, old_data, old_items = old
+    if items is not None and old_items is not None and variable.setter is None:
+        if variable.may_grow and not old_items.keys() <= items.keys():
+            yield Change(variable, keys, data)
+            return
+        for key, item in items.items():
+            yield from _compare(variable, (*keys, key), old_items.get(key), item)
+    # An item that starts as a bare object is chosen on each machine when it is first used, as a display's backend is.
+    elif (kind, digest) != (old_kind, old_digest) and not (keys and old_kind == "object"):
+        yield Change(variable, keys, data, is_list=kind == old_kind == "list", has_default=any(_list_texts(old_data)))
+
+
+def _list_texts(data: bytes | None) -> list[str]:
+    values = [value for code, value, _ in pickletools.genops(data or b".") if code.name in _TEXT_OPERATIONS]
+    return [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in values]
+
+
+def _refer(module: str, path: Sequence[str]) -> Reduced:
+    return Reduced(pkgutil.resolve_name, (f"{module}:{'.'.join(path)}",))

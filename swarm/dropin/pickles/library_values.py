@@ -1,0 +1,83 @@
+"""The description of libraries' variables, in the program's process and in a new interpreter.
+
+That interpreter runs this file as its script, so it imports only the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import importlib
+import io
+import pickle
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+__all__: list[str] = []
+
+#: A module, some attributes, and whether the last is a function that returns the value.
+Address = tuple[str, tuple[str, ...], bool]
+#: A value's type, its digest, its pickle unless that is large or impossible, and the items of a dictionary.
+Description = tuple[str, bytes, bytes | None, "dict[Any, Description] | None"]
+
+#: It tells an answer from the random bytes that stand for a process that has failed.
+HEADER: Final = b"variables:"
+_MAX_PICKLE_BYTES: Final = 1_000_000
+_MAX_ITEMS: Final = 10_000
+_MAX_DEPTH: Final = 4
+#: Its pickles name each class and function in one instruction.
+_PROTOCOL: Final = 3
+
+
+def describe_variables(addresses: Sequence[Address]) -> bytes:
+    """Return ``HEADER``, and a pickle with the description of each variable that exists."""
+    found = {}
+    for address in addresses:
+        module, path, is_getter = address
+        with contextlib.suppress(Exception):  # a library's property may raise anything
+            value: Any = functools.reduce(getattr, path, sys.modules[module])
+            found[address] = _describe(value() if is_getter else value, _MAX_DEPTH)
+    return HEADER + pickle.dumps(found)
+
+
+def _describe(value: Any, depth: int) -> Description:
+    kind = type(value)
+    items = None
+    if depth and issubclass(kind, dict) and len(value) <= _MAX_ITEMS:
+        # The methods of a subclass may have effects: Matplotlib's would choose a backend.
+        pairs = [(key, item) for key, item in list(dict.items(value)) if type(key) in (str, int)]
+        if len(pairs) == len(value):
+            items = {key: _describe(item, depth - 1) for key, item in pairs}
+    data = _pickle(value) if items is None or kind is dict else None
+    if data is None:
+        name = f"{getattr(value, '__module__', '')}:{getattr(value, '__qualname__', '')}"
+        return kind.__name__, name.encode(), None, items
+    compared = _pickle(sorted(value, key=repr)) if kind in (set, frozenset) else data
+    digest = hashlib.sha256(compared or b"").digest()
+    return kind.__name__, digest, data if len(data) <= _MAX_PICKLE_BYTES else None, items
+
+
+def _pickle(value: object) -> bytes | None:
+    file = io.BytesIO()
+    pickler = pickle.Pickler(file, _PROTOCOL)
+    pickler.fast = True  # equal values then have equal pickles
+    try:
+        pickler.dump(value)
+    except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+        return None
+    return file.getvalue()
+
+
+def _main() -> None:
+    """Import the modules that standard input names, and write their variables' descriptions to a descriptor."""
+    sys.path[:], addresses, descriptor = pickle.load(sys.stdin.buffer)  # noqa: S301 -- the program has written it
+    for module, _, _ in addresses:
+        importlib.import_module(module)
+    with open(descriptor, "wb") as file:
+        file.write(describe_variables(addresses))
+
+
+if __name__ == "__main__":
+    _main()

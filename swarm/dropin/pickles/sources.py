@@ -1,0 +1,73 @@
+"""The program's modules as it has imported them. Their files may be edited while it runs."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+from types import CodeType, FunctionType
+from typing import Final
+
+import attrs
+
+from swarm.code.packing import Project
+from swarm.dropin.encoding.pickling import is_definition
+from swarm.dropin.pickles.effects import list_functions
+from swarm.dropin.pickles.uses import get_namespace
+from swarm.dropin.resuming.runs import STARTED_NS
+
+__all__: list[str] = []
+
+#: The spec of each loaded module whose file has been read, and its content. Reloading a module gives it another spec.
+_imported: Final[dict[Path, tuple[object, bytes]]] = {}
+
+
+def restore_imported(project: Project) -> Project:
+    """Return a copy in which each loaded module has the content with which it was first sent."""
+    contents = dict(project.contents)
+    for path, namespace in _list_loaded(project):
+        file = project.files[path]
+        if file not in _imported or _imported[file][0] is not namespace["__spec__"]:
+            _imported[file] = namespace["__spec__"], contents[path]
+        contents[path] = _imported[file][1]
+    return attrs.evolve(project, contents=contents)
+
+
+def find_edited(project: Project) -> Path | None:
+    """Return a module that would be sent with other functions than those that the program has imported."""
+    for path, namespace in _list_loaded(project):
+        file = project.files[path]
+        if not file.exists() or file.stat().st_ctime_ns > STARTED_NS:
+            loaded = (one.__code__ for one in _list_defined(namespace.values()))
+            expected = {code for code in loaded if code.co_filename == namespace["__file__"]}
+            if not _has_code(project.contents[path], str(file), expected):
+                return file
+    return None
+
+
+def _list_loaded(project: Project) -> Iterator[tuple[Path, Mapping[str, object]]]:
+    paths = {str(file): path for path, file in project.files.items()}
+    for name in sorted(project.modules & sys.modules.keys()):
+        namespace = dict(get_namespace(name))
+        spec = namespace.get("__spec__")
+        if spec is not None and type(spec.loader) is SourceFileLoader and os.path.abspath(spec.origin) in paths:
+            yield paths[os.path.abspath(spec.origin)], namespace
+
+
+def _list_defined(values: Iterable[object]) -> Iterator[FunctionType]:
+    for value in filter(is_definition, values):
+        yield from list_functions(value)
+
+
+def _has_code(source: bytes, file: str, expected: set[CodeType]) -> bool:
+    try:
+        pending = [compile(source, file, "exec", dont_inherit=True)]
+    except (SyntaxError, ValueError):
+        return False
+    for code in pending:
+        pending += (constant for constant in code.co_consts if isinstance(constant, CodeType))
+    # A decorator may have replaced a function's code with a renamed copy.
+    compiled = {(code.co_code, code.co_names, code.co_consts) for code in pending}
+    return all((code.co_code, code.co_names, code.co_consts) in compiled for code in expected)

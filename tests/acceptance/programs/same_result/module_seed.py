@@ -1,0 +1,8 @@
+"""A fork reseeds the generator that a module has seeded."""
+
+import multiprocessing
+
+from _pace import ITEMS
+from _seeded import trial
+
+print(len(set(multiprocessing.Pool(2).map(trial, ITEMS, 1))))

@@ -1,0 +1,126 @@
+"""What a program has changed is found by comparing, and what calls leave behind is found in their source."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+LIBRARY = """
+import threading
+LIMIT = 1
+UNCHANGED = 1
+OPTIONS = {"style": "plain", "nested": {"depth": 1}, "backend": object()}
+PATHS = ["first"]
+api_key = None
+account = None
+lock = None
+is_loaded = False
+seen = {}
+_level = 0
+
+def load(name):
+    global is_loaded
+    is_loaded = seen[name] = True
+    OPTIONS["backend"] = "this machine's"
+
+def set_level(level):
+    global _level
+    _level = level
+    load("level")
+
+def use_theme():
+    _apply({"style": "DejaVu Sans"})
+
+def _apply(options):
+    OPTIONS.update(options)
+"""
+SETTINGS = """
+import csv, json, sys, threading
+sys.path.append(sys.path[0] + "/site-packages")
+import lib
+from lib import PATHS
+from swarm.dropin.pickles.library_changes import find_changes
+from swarm.dropin.pickles.library_sites import list_sites
+
+def configure():
+    import lib as local
+    local.LIMIT = 2
+    local.UNCHANGED = 1
+
+configure()
+lib.load("data")
+lib.set_level(3)
+lib.use_theme()
+lib.OPTIONS["nested"]["depth"] = 4
+PATHS.append("second")
+csv.field_size_limit(5)
+lib.api_key = "word"
+lib.account = "ann:s3cr3t!pass"
+lib.lock = threading.Lock()
+
+variables = [variable for site in list_sites(set()) for variable in site.variables]
+found = {}
+for change in find_changes(variables, lambda function: function()):
+    name = " ".join([str(change.variable), *change.keys])
+    found[name] = "secret" if change.may_be_secret() else change.data is not None
+print(json.dumps(found))
+"""
+EFFECTS = """
+import itertools, json, random
+from swarm.dropin.pickles.effects import Effects
+
+TABLE, SEEN, NUMBERS = {}, [], itertools.count()
+
+def pure(x):
+    SEEN = []
+    SEEN.append(TABLE[x])
+def assign():
+    global model
+    model = 1
+def indirect():
+    assign()
+    TABLE["key"] = next(NUMBERS)
+def draw():
+    return random.gauss(model)
+
+def describe(function):
+    effects = Effects(function)
+    return [sorted(map(str, names)) for names in (effects.read, effects.assigned, effects.changed, effects.draws)]
+print(json.dumps({function.__name__: describe(function) for function in (pure, indirect, draw)}))
+"""
+
+
+def run(directory, *arguments):
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_path):
+    write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": SETTINGS})
+    assert run(tmp_path, "main.py") == {
+        "csv.field_size_limit()": True,
+        "lib.LIMIT": True,
+        "lib.OPTIONS nested depth": True,
+        "lib.OPTIONS style": True,
+        "lib.PATHS": True,
+        "lib._level": True,
+        "lib.account": "secret",
+        "lib.api_key": "secret",
+        "lib.lock": False,
+    }
+
+
+@pytest.mark.parametrize("arguments", [["main.py"], ["-c", EFFECTS, "argument"]], ids=["script", "command"])
+def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, arguments):
+    write_files(tmp_path, {"main.py": EFFECTS})
+    assert run(tmp_path, *arguments) == {
+        "pure": [["TABLE"], [], [], []],
+        "indirect": [[], ["model"], ["NUMBERS", "TABLE"], []],
+        "draw": [["model"], [], [], ["random"]],
+    }
