@@ -32,7 +32,9 @@ def check(pool):
     assert numbers == tuple(range(24))
     return set(hosts)
 pool = multiprocessing.Pool(2)
+deadline = time.monotonic() + {TEST_TIMEOUT_S}
 while len(check(pool)) < 2:
+    assert time.monotonic() < deadline, "no worker has helped"
     print("alone", flush=True)
 print("helped", flush=True)
 """
@@ -61,13 +63,18 @@ def take_results(caller):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
-    """A worker is killed while it has calls, which are taken back. Then the program is killed, and resumed."""
+    # On a busy machine, workers may come too late to take part. The calls then have to be longer.
+    assert any(kill_and_resume(caller, seed, scale) for scale in ("1", "2", "4"))
+
+
+def kill_and_resume(caller, seed, scale):
+    """Kill a worker that has calls, kill the program, and resume it. Return the number of calls that workers ran."""
     generator = random.Random(seed)
     expected = caller.run("python", "both_lanes.py", str(seed), "0", SCALE="0")
     files = take_results(caller)
-    doomed = caller.lab.start_worker(f"doomed{seed}", "--accept-code")
+    doomed = caller.lab.start_worker(f"doomed{seed}-{scale}", "--accept-code-from", "alice")
     command = (SWARM, "python", "--with-local", "--read", "data", "--files", "results")
-    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)))
+    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)), SCALE=scale)
     output = "".join(first.stdout.readline() for _ in range(generator.randrange(20, 45)))
     doomed.kill()
     children = psutil.Process(first.pid).children()
@@ -81,11 +88,11 @@ def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
 
     if seed % 2:  # a run is resumed where it ran
         command = tuple(word for word in command if word != "--with-local")
-    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0")
+    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", SCALE=scale)
     assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
     assert take_results(caller) == files, done.stderr
     assert "Reused the results of" in done.stderr
-    assert "on workers: 0" not in done.stderr, first.stderr.read()
+    return int(re.search(r"on workers: (\d+)", done.stderr)[1])
 
 
 def test_a_tiny_program_opens_no_job(caller):
@@ -177,6 +184,43 @@ if __name__ == "__main__":
     write_files(caller.home, {"changing.py": source})
     done = caller.run(SWARM, "python", "--with-local", "changing.py")
     assert (done.stdout, "read() runs on this machine, because" in done.stderr) == ("{1}\n", True), done.stderr
+
+
+#: The statements of a call, and the difference that the pool must name. Only this machine has the process group.
+SAMPLES = {
+    "value": ("return {'n': number, 'mode': os.getpgrp() == GROUP, 'noise': random.random()}", "the result['mode'] is"),
+    "file": ("path.write_text(f'id\\n{os.getpgrp() == GROUP}')", ", line 2 is here: 'True' on a worker: 'False'"),
+    "harmless": ("path.exists() or path.touch() or (new := 1); return new, os.getpid(), HOST(), time.time()", None),
+}
+
+
+@pytest.mark.parametrize("sample", SAMPLES)
+def test_one_call_is_compared_with_a_worker(caller, sample):
+    statements, difference = SAMPLES[sample]
+    source = f"""
+import itertools, random
+GROUP, HOST = os.getpgrp(), socket.gethostname
+def f(number):
+    time.sleep(0.1)
+    print(number, flush=True)
+    print(number, file=open("results/log", "a"))
+    path, new = pathlib.Path(f"results/{{number}}"), 0
+    {statements}
+os.mkdir("results")
+unchecked = sys.modules["swarm.dropin.lanes.counts"].POOLS.unchecked
+was_offered = False
+with multiprocessing.Pool(2) as pool:
+    for start in itertools.count(step=40):
+        for _ in pool.imap(f, range(start, start + 40)):
+            was_offered |= bool(unchecked)
+        if was_offered and not unchecked:
+            break
+"""
+    output, messages = run(caller, source, "--with-local", "--files", "results")
+    numbers = sorted(output.split())
+    assert numbers == take_results(caller)["log"] == sorted(map(str, range(len(numbers))))
+    assert messages.count("gives different results on workers") == bool(difference), messages
+    assert difference is None or difference in messages
 
 
 def test_calls_that_update_one_database_lose_no_update(caller):

@@ -7,13 +7,15 @@ import itertools
 import math
 import threading
 import time
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
 from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
+from swarm.content.environment import OWN_PYTHON
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.counts import WORK, count_progress
@@ -22,8 +24,10 @@ from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
 from swarm.dropin.lanes.routes import Outcomes, PickledRoute, SentPickledRoute
+from swarm.dropin.lanes.shipment import Shipment
 from swarm.dropin.lanes.tasks import draft_group
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.notices import NOTICES, explain_stay
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
@@ -78,6 +82,7 @@ class JobLane(Lane):
         self._lock: Final = threading.RLock()
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
+        self._samples: Final[set[PendingCall]] = set()
 
     @property
     def size(self) -> int:
@@ -95,7 +100,9 @@ class JobLane(Lane):
 
     def accepts(self, call: Call) -> bool:
         gaps = self._place.gaps
-        return not call.is_staying and (gaps is None or call.context.name not in gaps.stopped)
+        if call.is_staying or self._place.lacks_python:
+            return False
+        return gaps is None or call.context.name not in gaps.stopped
 
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._place.gaps is None:
@@ -105,6 +112,34 @@ class JobLane(Lane):
             self._send(attempts)
             self._running[group] = attempts
 
+    def run_sample(self, calls: list[Call], shipment: Shipment, options: Mapping[str, Any]) -> Callable[[], Outcomes]:
+        """Start a task that the program and the journal never see. Closing the lane cancels it.
+
+        Returns:
+            A function that waits for its outcomes. It raises ``NeedsThisMachine`` if the worker has lacked something.
+        """
+        assert calls[0].context.function is not None  # noqa: S101
+        draft = draft_group(calls[0].context.function, shipment, calls, None, **options)
+        route = draft.route
+        assert isinstance(route, PickledRoute)  # noqa: S101
+        future: CallFuture[Result] = CallFuture()
+        task = PendingCall(next(self._numbers), draft.definition, route, draft, future)
+        with self._lock:
+            self._dispatcher.add(task, wait_s=0)
+            self._samples.add(task)
+
+        def wait() -> Outcomes:
+            try:
+                result = future.result()
+            finally:
+                with self._lock:
+                    self._samples.discard(task)
+            if route.find_missed_variable(result) or route.find_gap(result):
+                raise NeedsThisMachine
+            return Outcomes(route, result, self._place.stream)
+
+        return wait
+
     def cancel(self, group: Group) -> None:
         with self._lock:
             tasks = self._running[group].tasks[:1] if group in self._running else []
@@ -112,15 +147,7 @@ class JobLane(Lane):
             task.future.cancel()
 
     def take_back(self, group: Group) -> bool:
-        """Cancel a group's tasks, whether or not they have started."""
-        with self._lock:
-            attempts = self._running.get(group)
-            if attempts is None or attempts.is_decided:
-                return True
-            attempts.is_decided = True
-            del self._running[group]
-        for task in attempts.tasks:
-            self._dispatcher.cancel(task)
+        self._withdraw(group)
         return True
 
     def list_tasks(self, group: Group) -> list[TaskId | None]:
@@ -146,6 +173,8 @@ class JobLane(Lane):
                 processes=self.size,
             )
             self._place.recount(self.get_run())
+            if self._place.lacks_python:
+                self._return_groups()
 
     def use_idle(self) -> None:
         """Copy the tasks of workers that are slow or offline."""
@@ -162,13 +191,35 @@ class JobLane(Lane):
                     self._send(by_task[task], avoids=slow)
 
     def close(self) -> None:
-        self._dispatcher.close()
+        with self._lock:
+            for task in list(self._samples):
+                self._dispatcher.cancel(task)
+            self._dispatcher.close()
 
     def abort(self) -> None:
         self._dispatcher.abort()
 
     def wait(self) -> None:
         self._dispatcher.wait()
+
+    def _withdraw(self, group: Group) -> _Attempts | None:
+        """Cancel a group's tasks, whether or not they have started. Return None if one of them has already counted."""
+        with self._lock:
+            attempts = self._running.get(group)
+            if attempts is None or attempts.is_decided:
+                return None
+            attempts.is_decided = True
+            del self._running[group]
+        for task in attempts.tasks:
+            self._dispatcher.cancel(task)
+        return attempts
+
+    def _return_groups(self) -> None:
+        remedy = f"To let workers help, their owners can run 'uv python install {OWN_PYTHON}', and restart them."
+        NOTICES.add(explain_stay("The pool", f"no worker can get Python {OWN_PYTHON}", remedy))
+        for group in list(self._running):
+            if attempts := self._withdraw(group):
+                attempts.finish(Outcome(staying=range(len(group.calls))))
 
     def _send(self, attempts: _Attempts, avoids: tuple[str, ...] = ()) -> None:
         group = attempts.group
