@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import operator
 import pkgutil
 import signal
@@ -53,6 +54,8 @@ class Imitation:
         initializer = unwrap_partial(pool.processes.initializer)
         self._initializer: Final = initializer
         name = f"{getattr(initializer, '__module__', '')}.{getattr(initializer, '__qualname__', '')}"
+        # A method would form a cycle, which would keep the program's objects from being finalised.
+        self._refuse: Final = functools.partial(_refuse, pool.placement)
         self._libraries: Final = Libraries(program, place, name, self._refuse)
         self._compared: Final[set[Global | None]] = set()
         #: The effects of the functions that have been called, in order, each with its name.
@@ -96,11 +99,6 @@ class Imitation:
                 yield Layer(self._state.pickle_step(function, *args), [], [])
         if self._start_method == "fork" or self._program.script is not None:
             yield from filter(None, [self._libraries.take_layer(self._state)])
-
-    def _refuse(self, difference: str) -> None:
-        if self._pool.placement.falls_back:
-            raise NeedsThisMachine(difference)
-        _warn(f"the pool uses {difference}.")
 
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
@@ -213,6 +211,12 @@ def _find_path(function: FunctionType) -> str | None:
             path += ".__wrapped__"
         return None if function.__module__ == MAIN else path
     return None
+
+
+def _refuse(placement: Placement, difference: str) -> None:
+    if placement.falls_back:
+        raise NeedsThisMachine(difference)
+    _warn(f"the pool uses {difference}.")
 
 
 def _warn(difference: str, remedy: str = "") -> None:

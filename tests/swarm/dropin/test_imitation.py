@@ -121,6 +121,6 @@ def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, argu
     write_files(tmp_path, {"main.py": EFFECTS})
     assert run(tmp_path, *arguments) == {
         "pure": [["TABLE"], [], [], []],
-        "indirect": [[], ["model"], ["NUMBERS", "TABLE"], []],
+        "indirect": [["TABLE"], ["model"], ["NUMBERS", "TABLE"], []],
         "draw": [["model"], [], [], ["random"]],
     }
