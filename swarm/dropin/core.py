@@ -214,6 +214,7 @@ class Core:
     def _start_own(self, *, is_pool: bool) -> None:
         if self.starts_here and self.own.is_fork:
             self.own.start(self.own.size)
+        if self.own.is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
             self._program.keep()
         if self.starts_here and (is_pool or self.own.is_fork):
             self.own.wake()
