@@ -5,6 +5,7 @@ Being imported does not make a class safe: a finalizer acts on its attributes, a
 
 from __future__ import annotations
 
+import copyreg
 import enum
 import inspect
 import re
@@ -16,6 +17,7 @@ from typing import Any, Final
 
 from swarm.content.call_values import Rejection, name_type
 from swarm.content.serialization.instances import find_class_attribute, read_attributes, set_attributes
+from swarm.dropin.encoding.data_classes import is_data_class
 
 __all__: list[str] = []
 
@@ -27,7 +29,6 @@ _BASES: Final = (
     *(OrderedDict, defaultdict, dict, list, deque, set, frozenset, tuple),
     *(str, bytes, int, float, SimpleNamespace, BaseException, object),
 )
-SPARSE_CLASSES: Final = re.compile(r"scipy\.sparse\._\w+\.(csr|csc|coo)_(array|matrix)")
 #: The classes that may be values themselves, as in ``dtype=float``.
 NUMERIC_CLASSES: Final = re.compile(r"(numpy\.)?(bool_?|u?int|float|complex)\d*")
 _LIBRARY_CLASSES: Final = re.compile(
@@ -35,13 +36,16 @@ _LIBRARY_CLASSES: Final = re.compile(
     r"|(numpy\.linalg|scipy\.(stats|optimize|integrate))\.[\w.]+Results?"
     r"|scipy\.stats\.\w+\.ConfidenceInterval|scipy\.optimize\.\w+\.LbfgsInvHessProduct"
     r"|scipy\.integrate\._ivp\.\w+\.(OdeSolution|\w+DenseOutput)|sklearn\.utils\._bunch\.Bunch"
+    r"|subprocess\.CompletedProcess|urllib\.parse\.(Defrag|Parse|Split)Result(Bytes)?|pylint\.utils\.linterstats\.LinterStats"
 )
 _ESTIMATORS: Final = re.compile(
     r"sklearn\.(covariance|cross_decomposition|decomposition|discriminant_analysis|dummy|feature_selection|impute"
     r"|kernel_ridge|linear_model|mixture|multiclass|multioutput|naive_bayes|pipeline|preprocessing)\..+"
 )
 #: Other classes that those of the program may extend.
-_MIXINS: Final = re.compile(r"abc\.ABC|typing\.(Generic|Protocol)|(collections\.abc|sklearn\.base)\.\w+")
+_MIXINS: Final = re.compile(
+    r"abc\.ABC|typing\.(Generic|Protocol)|(collections\.abc|sklearn\.base)\.\w+|pydantic\.\w+\.(Base|Root)Model"
+)
 _PICKLING_METHODS: Final = ("__reduce__", "__reduce_ex__", "__getstate__", "__setstate__")
 #: The pickling methods that these modules generate only copy the attributes.
 _CLASS_GENERATORS: Final = ("dataclasses", "attr._make")
@@ -78,10 +82,8 @@ def check_class(kind: type, own_modules: Collection[str]) -> None:
         for base in kind.__mro__:
             if base.__module__ != "builtins" and inspect.isbuiltin(vars(base).get("__new__")):
                 raise reject_class(kind, "it is compiled")
-    elif kind.__module__ in own_modules:
-        _check_own_class(kind, kind, own_modules)
-    elif not _is_listed(kind):
-        raise reject_class(kind)
+    elif kind.__module__ in own_modules or not _is_listed(kind):
+        _check_plain_class(kind, kind, own_modules)
 
 
 def _is_listed(kind: type) -> bool:
@@ -90,7 +92,9 @@ def _is_listed(kind: type) -> bool:
     return kind in _BASES or bool(_LIBRARY_CLASSES.fullmatch(name_type(kind)))
 
 
-def _check_own_class(kind: type, ancestor: type, own_modules: Collection[str]) -> None:
+def _check_plain_class(kind: type, ancestor: type, own_modules: Collection[str]) -> None:
+    if ancestor.__module__ not in own_modules and (ancestor in copyreg.dispatch_table or not is_data_class(ancestor)):
+        raise reject_class(kind, "" if ancestor is kind else f"it extends {name_type(ancestor)}")
     members = vars(ancestor)
     for name in _PICKLING_METHODS:
         if name in members and getattr(members[name], "__globals__", {}).get("__name__") not in _CLASS_GENERATORS:
@@ -99,10 +103,8 @@ def _check_own_class(kind: type, ancestor: type, own_modules: Collection[str]) -
     if "__new__" in members and not issubclass(kind, tuple | frozenset | str | bytes | int | float):
         raise reject_class(kind, "it has __new__")
     for base in ancestor.__bases__:
-        if base.__module__ in own_modules:
-            _check_own_class(kind, base, own_modules)
-        elif not _is_listed(base) and not _MIXINS.fullmatch(name_type(base)):
-            raise reject_class(kind, f"it extends {name_type(base)}")
+        if base.__module__ in own_modules or not (_is_listed(base) or _MIXINS.fullmatch(name_type(base))):
+            _check_plain_class(kind, base, own_modules)
 
 
 def read_state(value: object) -> dict[str, Any]:
@@ -135,14 +137,14 @@ def _has_array_module(value: object, state: dict[str, Any]) -> bool:
 def _check_state(value: object, state: dict[str, Any]) -> None:
     kind = type(value)
     for name, attribute in state.items():
-        if type(name) is not str or _is_special(name):
+        if type(name) is not str or is_special(name):
             raise reject_class(kind, "it has a special attribute")
         member = find_class_attribute(kind, name)
         if callable(member) and callable(attribute):
             raise reject_class(kind, f"it replaces the method {name}")
         if isinstance(member, MemberDescriptorType) and issubclass(member.__objclass__, UnicodeError | defaultdict):
             raise reject_class(kind, f"it replaces the built-in attribute {name}")
-    if isinstance(value, dict) and hasattr(kind, "__getattr__") and any(map(_is_special, dict.keys(value))):
+    if isinstance(value, dict) and hasattr(kind, "__getattr__") and any(map(is_special, dict.keys(value))):
         raise reject_class(kind, "it has a special attribute")
     _check_library_state(value, state)
 
@@ -155,45 +157,6 @@ def _check_library_state(value: object, state: dict[str, Any]) -> None:
         raise reject_class(kind, "it would load pickles from its cache directory")
 
 
-def _is_special(name: object) -> bool:
+def is_special(name: object) -> bool:
     """Return whether libraries may act on an attribute, as NumPy reads the address in ``__array_interface__``."""
     return isinstance(name, str) and name[:2] == name[-2:] == "__" and name not in ("__notes__", "__doc__", "__name__")
-
-
-def split_sparse(value: Any) -> list[object]:
-    if value.ndim != 2:
-        raise reject_class(type(value), "it does not have two dimensions")
-    indices = (value.row, value.col) if value.format == "coo" else (value.indices, value.indptr)
-    return [*map(int, value.shape), value.data, *indices]
-
-
-def build_sparse(kind: Any, rows: int, columns: int, *arrays: Any) -> object:
-    """Build a sparse array, after checking the indices that SciPy's compiled code would trust."""
-    numpy = sys.modules["numpy"]
-    if {type(rows), type(columns)} != {int} or any(type(one) is not numpy.ndarray or one.ndim != 1 for one in arrays):
-        raise ValueError("a sparse array has invalid parts")
-    data, first, second = (array.copy() for array in arrays)
-    if data.dtype.kind not in "biufc" or not {first.dtype, second.dtype} <= {numpy.dtype("i4"), numpy.dtype("i8")}:
-        raise ValueError("a sparse array has an invalid dtype")
-    is_wide = first.dtype == "i8"  # the constructor of a matrix narrows its indices
-    if kind.__name__.startswith("coo"):
-        _check_indices(first, rows)
-        _check_indices(second, columns)
-        built = kind((data, (first, second)), shape=(rows, columns))
-        if is_wide:
-            built.coords = (built.row.astype("i8"), built.col.astype("i8"))
-        return built
-    _check_indices(first, columns if kind.__name__.startswith("csr") else rows)
-    _check_indices(second, len(data) + 1)
-    if (second[1:] < second[:-1]).any():
-        raise ValueError("a sparse array has decreasing offsets")
-    built = kind((data, first, second), shape=(rows, columns))
-    if is_wide:
-        built.indices = built.indices.astype("i8")
-        built.indptr = built.indptr.astype("i8")
-    return built
-
-
-def _check_indices(indices: Any, limit: int) -> None:
-    if indices.size and not 0 <= int(indices.min()) <= int(indices.max()) < limit:
-        raise ValueError("a sparse array has an index out of range")

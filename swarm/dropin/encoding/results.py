@@ -29,6 +29,7 @@ from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import RESULT_TAG
 from swarm.dropin.encoding import result_classes as classes
+from swarm.dropin.encoding.result_conversions import Conversion, find_conversion
 from swarm.errors import MalformedInput, UnsupportedValue
 from swarm.functions.exceptions import create_exception, find_class, list_arguments
 
@@ -44,6 +45,8 @@ _MAX_OBJECT_DEPTH: Final = 50_000
 #: Hashing a tuple recurses without a limit, and visits a shared item each time that it occurs.
 _MAX_TUPLE_DEPTH: Final = 1000
 _MAX_TUPLE_BYTES: Final = 10 * MAX_VALUE_BYTES
+#: A conversion may copy its parts, and many conversions may share one part.
+_MAX_CONVERTED_BYTES: Final = 10 * MAX_VALUE_BYTES
 #: Keys that are chosen to collide take quadratic time to insert. Ordinary keys need far less processor time than this.
 _HASHING_BASE_S: Final = 5.0
 _HASHING_S_PER_KEY: Final = 2e-4
@@ -181,6 +184,7 @@ class _Packer:
         #: The step of each value, by ID. Keeping the value prevents the reuse of its ID.
         self._known: dict[int, tuple[int, object]] = {}
         self._classes: dict[type, int] = {}
+        self._converting: set[int] = set()
 
     def pack(self, value: object) -> list[list[Any]]:
         """Return the steps of a value, the last of which produces it."""
@@ -224,13 +228,19 @@ class _Packer:
         return self._known[id(value)][0]
 
     def _walk_new(self, value: Any) -> _Walk:
-        kind = type(value)
+        kind: type = type(value)
         if _is_array(value):
             return (yield from self._walk_array(value))
         if kind in _BUILT_IN_CONTAINERS and _is_flat(value):
             return self._add("value", "=", value)
+        conversion = find_conversion(kind)
         if _is_leaf(value):
-            _check_encoding([value])
+            try:
+                _check_encoding([value])
+            except Rejection as rejection:
+                if isinstance(rejection, TooLarge) or conversion is None:
+                    raise
+                return (yield from self._walk_converted(value, conversion))
             return self._add("value", "=", value)
         if kind is type and classes.NUMERIC_CLASSES.fullmatch(name_type(value)):
             return self._add("type", "==", value.__module__, value.__qualname__)
@@ -238,12 +248,26 @@ class _Packer:
             array = sys.modules["numpy"].empty(0, value)
             if array.dtype == value:
                 return (yield from self._walk_step("dtype", [array]))
-        if classes.SPARSE_CLASSES.fullmatch(name_type(kind)):
-            parts = [kind.__module__, kind.__qualname__, *classes.split_sparse(value)]
-            return (yield from self._walk_step("sparse", parts))
+        if conversion is not None:
+            return (yield from self._walk_converted(value, conversion))
         if isinstance(value, enum.Enum):
             return self._add("member", "==", self._add_class(kind), instances.get_member_key(value))
         return (yield from self._walk_instance(value))
+
+    def _walk_converted(self, value: Any, conversion: Conversion) -> _Walk:
+        kind = type(value)
+        if conversion.is_for_subclasses:
+            self._add_class(kind)
+        if id(value) in self._converting:
+            raise classes.reject_class(kind, "it contains itself")
+        self._converting.add(id(value))
+        try:
+            parts = [kind.__module__, kind.__qualname__, *conversion.split(value)]
+        except Rejection:
+            raise
+        except Exception as exc:  # noqa: BLE001 -- another version of the library may raise anything
+            raise classes.reject_class(kind, f"{exc!s:.200}") from None
+        return (yield from self._walk_step(conversion.action, parts))
 
     def _walk_array(self, array: Any) -> _Walk:
         if array.flags.fnc:  # the order in memory affects rounding
@@ -319,6 +343,7 @@ class _Unpacker:
         #: The depth and the expanded size of each tuple, by ID.
         self._tuples: dict[int, tuple[int, int]] = {}
         self._hashing_left_s = _HASHING_BASE_S
+        self._converted_bytes = 0
 
     def unpack(self, steps: object) -> object:
         if type(steps) is not list or set(map(type, steps)) != {list}:
@@ -346,7 +371,23 @@ class _Unpacker:
             case "fill", [int(target), int(count), *items]:
                 self._fill(self._unfilled.pop(target), items[:count], items[count:])
                 return None
+            case "convert" | "sparse", [str(module), str(name), *rest]:
+                return self._convert(_find_imported_class(module, name), rest)
         return _build_numeric(action, parts)
+
+    def _convert(self, kind: type, parts: list[Any]) -> object:
+        conversion = find_conversion(kind)
+        if conversion is None:
+            raise classes.reject_class(kind)
+        if conversion.is_for_subclasses:
+            classes.check_class(kind, self._own_modules)
+        self._converted_bytes += sum(map(_weigh, parts))
+        if self._converted_bytes > _MAX_CONVERTED_BYTES:
+            raise ValueError("its parts are shared too often")
+        value = conversion.build(kind, *parts)
+        if type(value) is not kind:
+            raise ValueError("an object has the parts of another class")
+        return value
 
     def _create(self, kind: type, arguments: list[Any]) -> object:
         base = classes.find_base(kind)
@@ -404,14 +445,19 @@ class _Unpacker:
         return self._tuples[id(value)]
 
 
+def _weigh(part: Any) -> int:
+    """Return the size of a value without its items. No code of a class that the worker has chosen may run."""
+    if type(part) in _ATOMS or type(part) in _BUILT_IN_CONTAINERS:
+        return 0 if part is None else sys.getsizeof(part)
+    return int(part.nbytes) if registry.find_by_type(type(part)) and hasattr(type(part), "nbytes") else 0
+
+
 def _build_numeric(action: str, parts: list[Any]) -> object:
     match action, parts:
         case "type", [str(module), str(name)]:
             kind = _find_imported_class(module, name)
             if classes.NUMERIC_CLASSES.fullmatch(name_type(kind)):
                 return kind
-        case "sparse", [str(module), str(name), *rest] if classes.SPARSE_CLASSES.fullmatch(module + "." + name):
-            return classes.build_sparse(_find_imported_class(module, name), *rest)
         case "dtype", [array] if _is_array(array):
             return array.dtype
         case "transpose", [array] if _is_array(array):

@@ -1,13 +1,22 @@
 """Sample results, and a fuzzer that damages them under a memory cap. Usage: python -m MODULE SEED COUNT"""
 
+import array
 import dataclasses
 import datetime as dt
+import difflib
 import enum
+import io
+import ipaddress
 import json
+import os
 import pickle
 import random
 import resource
+import subprocess
 import sys
+import time
+import urllib.parse
+import warnings
 from collections import Counter, OrderedDict, defaultdict, deque, namedtuple
 from http import HTTPStatus
 from pathlib import Path
@@ -15,6 +24,11 @@ from types import SimpleNamespace
 
 import attrs
 import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pydantic
+import pytz
+from dateutil import tz
 from scipy import sparse
 
 from swarm.content.serialization.codec import Codec, Encoding
@@ -70,6 +84,41 @@ class OrderError(Exception):
         self.code = code
 
 
+class Order(pydantic.BaseModel, extra="allow"):
+    item: object
+    count: int = 1
+    _note: str = "none"
+
+
+class Orders(pydantic.RootModel[list]):
+    pass
+
+
+AUTUMN = dt.datetime(2020, 10, 25, 2, 30)  # it occurs twice in Paris
+ZONES = [
+    pytz.UTC,
+    pytz.timezone("EST"),
+    pytz.FixedOffset(90),
+    tz.tzutc(),
+    tz.tzoffset("X", 60),
+    tz.gettz("Europe/Paris"),
+]
+FRAME = pd.DataFrame({"a": [1], "b": ["x"], "c": pd.Categorical(["y"], ordered=True), "d": pd.array([1], "Int8")})
+TABLE = pa.table({"a": [1, None], "b": ["x", "yz"], "c": pa.array([0, 1], pa.timestamp("ms", "UTC"))})
+LIBRARY_OBJECTS = [
+    *(subprocess.CompletedProcess(["ls"], 1, b"out"), urllib.parse.urlparse("//a:1/b?c"), difflib.Match(1, 2, 3)),
+    *(time.gmtime(0), os.stat(os.__file__), os.times(), array.array("h", [1, -2]), io.BytesIO(b"ab")),
+    *(io.StringIO("a\r\n", newline=""), ipaddress.ip_address("fe80::1%1"), ipaddress.ip_interface("10.0.0.1/8")),
+    *(ipaddress.ip_network("10.0.0.0/8"), Order(item=Point(1), other=2), Orders([Order(item=1)])),
+    *(AUTUMN.replace(tzinfo=zone, fold=1) for zone in ZONES),
+    *(pytz.timezone("Europe/Paris").localize(AUTUMN, is_dst) for is_dst in (False, True)),
+    *(dt.time(1, tzinfo=pytz.UTC), np.ma.masked, np.ma.array([1.5]), np.ma.array([1, 2], "i1", mask=[0, 0])),
+    np.ma.array([[1, 2], [3, 4]], mask=[[0, 1], [0, 0]], fill_value=7, hard_mask=True).T,
+    *(np.ma.array([(1, 2)], "i4,f8", mask=[(0, 1)]), np.rec.array([(1, "a")], names="n,s"), np.eye(2).view(np.matrix)),
+    *(FRAME.dtypes, pd.Series([Point(1)], ["a"], name="b"), pd.DatetimeTZDtype("s", "UTC")),
+    *(TABLE, pa.concat_tables([TABLE, TABLE[1:]]), TABLE.to_batches()[0], pa.chunked_array([], pa.int8())),
+    pa.array([True, None, False])[1:],
+]
 OBJECTS = [
     *(Point(1), Price(2), Pair(Point(1), [2]), Color.RED, Access.READ | Access.WRITE, HTTPStatus.OK, Name("tea")),
     *(Rows([1, Point(2)]), Table(a=Point(dt.date(2020, 1, 2))), {Point(1): {Point(2)}}, frozenset({(Point(1),)})),
@@ -82,6 +131,8 @@ OBJECTS = [
 ]
 ODD_ITEMS = [None, True, -1, 0, 1, 2, 3, 10**9, 2**62, 1e308, "", "__class__", "__dict__", "os", "system", "this"]
 ODD_ITEMS += [range(10**12), np.array([0, 9, 0, 0]), np.array([-1, 0, 2**40]), np.empty((10**9, 0)), "object", "bytes"]
+#: The audit events of the constructors. Only time zones are read from files.
+HARMLESS_EVENTS = {"builtins.id", "array.__new__", "object.__getattr__", "object.__setattr__", "sys._getframe"}
 
 
 def pack(value, may_pickle=False):
@@ -93,6 +144,19 @@ def unpack(packed, may_pickle=False):
     return unpack_result(packed, {__name__}, may_pickle=may_pickle, loads=pickle.loads)
 
 
+def damage_item(rng, item):
+    if type(item) is np.ndarray and item.size and not item.dtype.hasobject and item.dtype.kind != "U":
+        data = np.frombuffer(damage_item(rng, item.tobytes()), item.dtype)
+        return rng.choice([data[1:], data[None], data.reshape(item.shape)]).copy()
+    if type(item) is bytes and item:
+        position = rng.randrange(len(item))
+        return item[:position] + rng.randbytes(1) + item[position + 1 :]
+    if type(item) in (list, tuple) and item:
+        position = rng.randrange(len(item))
+        return type(item)([*item[:position], *rng.choices(ODD_ITEMS, k=rng.randint(0, 2)), *item[position + 1 :]])
+    return item
+
+
 def damage(rng, original, items):
     steps = [list(step) for step in original]
     for _ in range(rng.randint(1, 2)):
@@ -102,32 +166,49 @@ def damage(rng, original, items):
             steps.insert(rng.randrange(len(steps)), list(step))
         elif position == 1:
             step[1] = "".join(rng.choices("=@", k=len(step) - 2))
+        elif rng.random() < 0.3:
+            step[position] = damage_item(rng, step[position])
         else:
             step[position] = rng.choice(rng.choice([items, ODD_ITEMS]))
     return {"$objects": steps}
 
 
-def main(seed, count):
+def fuzz(values, seed, count, use=lambda _: None):
+    """Return the number of damaged results that were accepted. ``use`` gets each of them."""
     rng = random.Random(seed)
-    originals = [pack(value)["$objects"] for value in OBJECTS]
+    originals = [pack(value)["$objects"] for value in values]
     items = [item for steps in originals for step in steps for item in step]
+    for steps in originals:  # libraries import modules and start threads on first use
+        use(unpack({"$objects": steps}))
+    warnings.simplefilter("ignore")
     used_bytes = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (used_bytes + SPARE_BYTES,) * 2)
-    events = set()
-    sys.addaudithook(lambda event, _: events.add(event))
-    causes = []
+    events = []
+    sys.addaudithook(lambda event, args: event in HARMLESS_EVENTS or events.append((event, args)))
+    accepted = 0
     for _ in range(count):
+        packed = damage(rng, rng.choice(originals), items)
+        events.clear()
         try:
-            value = unpack(damage(rng, rng.choice(originals), items))
+            value = unpack(packed)
         except MalformedInput as error:
-            causes.append(type(error.__cause__))
-            continue
-        if sparse.issparse(value) and max(value.shape) < 100:
-            value.toarray()
-    assert not any(issubclass(cause, MemoryError) for cause in causes)
-    assert events <= {"builtins.id"}, events
-    print(count - len(causes))
+            value = error
+        assert all(event == "open" and "zoneinfo" in str(args[0]) for event, args in events), (events, packed)
+        if isinstance(value, MalformedInput):
+            assert not isinstance(value.__cause__, MemoryError), packed
+        else:
+            accepted += 1
+            use(value)
+    return accepted
+
+
+def read_buffers(value):
+    """Run the compiled code that trusts a value's indices."""
+    if sparse.issparse(value) and max(value.shape) < 100:
+        value.toarray()
+    elif isinstance(value, pa.Table | pa.RecordBatch | pa.Array | pa.ChunkedArray):
+        value.validate(full=True)
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    print(fuzz(OBJECTS + LIBRARY_OBJECTS, *map(int, sys.argv[1:]), read_buffers))

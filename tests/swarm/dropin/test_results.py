@@ -1,11 +1,15 @@
 import datetime as dt
+import io
 import subprocess
 import sys
 from collections import Counter, defaultdict
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
+import pydantic
 import pytest
+from dateutil import tz
 from scipy import integrate, optimize, sparse, stats
 from sklearn.decomposition import PCA
 from sklearn.impute import SimpleImputer
@@ -18,7 +22,17 @@ from swarm.dropin.encoding.results import pack_result
 from swarm.errors import MalformedInput, UnsupportedValue
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.dropin import result_samples
-from tests.swarm.dropin.result_samples import OBJECTS, Finalized, Node, Restored, pack, unpack
+from tests.swarm.dropin.result_samples import (
+    AUTUMN,
+    LIBRARY_OBJECTS,
+    OBJECTS,
+    Finalized,
+    Node,
+    Order,
+    Restored,
+    pack,
+    unpack,
+)
 from tests.tied import tied
 
 X = np.random.default_rng(0).random((20, 3))
@@ -35,6 +49,44 @@ def test_plain_values_pass_through(may_pickle):
 def test_objects_arrive_unchanged(value):
     copy = unpack(pack(value))
     assert (type(copy), repr(copy), str(copy)) == (type(value), repr(value), str(value))
+
+
+def describe(value):
+    if isinstance(value, io.IOBase):
+        return value.__getstate__()
+    if isinstance(value, dt.datetime):
+        return repr(value), value.utcoffset(), value.tzname(), value.tzinfo
+    if isinstance(value, tuple):
+        return repr(value), value.__reduce_ex__(4)[1]
+    if isinstance(value, np.ma.MaskedArray) and value is not np.ma.masked:
+        return repr(value), repr(value.data), repr(value.mask), value.hardmask, value.flags.f_contiguous
+    if isinstance(value, pa.Array | pa.ChunkedArray):
+        return value
+    if isinstance(value, pd.Series):
+        return repr(value), list(value)
+    return repr(value), value if isinstance(value, pa.Table | pydantic.BaseModel) else None
+
+
+@pytest.mark.parametrize("value", LIBRARY_OBJECTS, ids=lambda value: type(value).__name__)
+def test_objects_of_libraries_arrive_unchanged(value):
+    copy = unpack(pack(value))
+    assert (type(copy), describe(copy)) == (type(value), describe(value))
+
+
+def test_model_keeps_its_private_attributes_and_unset_fields():
+    order = Order(item=1)
+    order._note = "urgent"
+    copy = unpack(pack(order))
+    assert (copy._note, copy.model_fields_set) == ("urgent", {"item"})
+
+
+def test_converted_value_may_be_in_a_cycle_but_not_contain_itself():
+    orders = [Order(item=None)]
+    orders[0].item = orders
+    copy = unpack(pack(orders))
+    assert copy[0].item is copy
+    with pytest.raises(UnsupportedValue, match="contains itself"):
+        pack(orders[0])
 
 
 def test_shared_references_cycles_and_memory_order_are_kept():
@@ -80,8 +132,13 @@ def test_fitted_estimators_predict_the_same():
         (SVC(), "SVC"),
         (make_pipeline(Ridge(), memory="cache"), "cache directory"),
         (defaultdict(Node, a=1), "defaultdict"),
-        (pd.Series([Node()]), "Node"),
-        (np.ma.array([1]), "MaskedArray"),
+        (pd.DataFrame([Node()]), "Node"),
+        (pd.CategoricalDtype(), "incomplete"),
+        (AUTUMN.replace(tzinfo=tz.tzlocal()), "tzlocal"),
+        (pa.table({"a": [1]}, metadata={"pandas": "{}"}), "metadata"),
+        (pa.array([b"0" * 16], pa.uuid()), "Arrow type"),
+        (pa.array([[1]]), "Arrow type"),
+        (Order(item=1, __array_interface__={}), "special attribute"),
     ],
 )
 def test_unsupported_result_is_named(value, problem):
@@ -95,7 +152,7 @@ def test_pickle_needs_permission():
         unpack(pack(Node(), may_pickle=True))
 
 
-@pytest.mark.parametrize("action", ["class", "type", "sparse"])
+@pytest.mark.parametrize("action", ["class", "type", "sparse", "convert"])
 def test_worker_cannot_choose_other_classes(action):
     own = result_samples.__name__
     for name in [("this", "s"), ("os", "getpid"), ("subprocess", "Popen"), (own, "Path"), (own, "Finalized")]:
@@ -110,6 +167,29 @@ def test_worker_cannot_set_special_attributes():
         packed["$objects"][-2][-2] = "__array_interface__"
         with pytest.raises(MalformedInput, match="special attribute"):
             unpack(packed)
+
+
+def test_worker_cannot_give_a_model_special_attributes():
+    packed = pack(Order(item=1, other=2))
+    next(step[2] for step in packed["$objects"] if step[2] == {"other": 2})["__array_interface__"] = {}
+    with pytest.raises(MalformedInput, match="special attribute"):
+        unpack(packed)
+
+
+@pytest.mark.parametrize(
+    ("zone", "problem"), [("/etc/passwd", "unknown time zone"), ("Asia/Tokyo", "other rules on this machine")]
+)
+def test_time_zone_must_be_known_and_agree(zone, problem):
+    packed = pack(AUTUMN.replace(tzinfo=tz.gettz("Europe/Paris")))
+    packed["$objects"][-2][-1] = zone
+    with pytest.raises(MalformedInput, match=problem):
+        unpack(packed)
+
+
+def test_conversions_cannot_share_a_part_without_a_limit():
+    steps = [["value", "=", np.zeros(10**7)], *[["convert", "==@", "numpy", "matrix", 0]] * 100]
+    with pytest.raises(MalformedInput, match="shared too often"):
+        unpack({"$objects": steps})
 
 
 @pytest.mark.parametrize(("name", "indices"), [("indices", [0, 2]), ("indices", [-1, 0]), ("indptr", [0, 2, 0])])
