@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import joblib
 from joblib.executor import get_memmapping_executor
+from joblib.externals.loky.process_executor import TerminatedWorkerError
 from joblib.parallel import BatchedCalls, LokyBackend
 
 from swarm.dropin.core import Core
@@ -19,9 +20,12 @@ from swarm.dropin.guest.layers import is_child
 from swarm.dropin.lanes.calls import ChunkReceiver, Series, finish_future
 from swarm.dropin.lanes.names import name_function
 from swarm.dropin.loading import Reference
+from swarm.dropin.notices import NOTICES, wrap_notice
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.placement import Placement, choose_placement
 from swarm.dropin.preparing import MAX_HELD_BYTES
+from swarm.errors import TaskError
+from swarm.model import Reason
 from swarm.pool.futures import CallFuture
 from swarm.pool.processes import Processes
 
@@ -38,12 +42,18 @@ _BATCHES_PER_PROCESS: Final = 3
 _IDLE_TIMEOUT_S: Final = 300
 
 
+class TerminatedProcess(TaskError, TerminatedWorkerError):  # type: ignore[misc]
+    """The process of a call has died. Programs catch loky's class for that."""
+
+
 class SwarmBackend(LokyBackend):  # type: ignore[misc]
     """A joblib backend whose calls run on the swarm. It takes the options of ``swarm.ProcessPoolExecutor``."""
 
     def __init__(self, **options: Any) -> None:
         self._arguments: Final = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
         super().__init__(**self._arguments)
+        #: An option of joblib's ``multiprocessing`` backend, which this one also replaces.
+        self._max_tasks: int | None = options.pop("maxtasksperchild", None)
         self._options: Final = parse_options(**options)
         self._core: Core | None = None
         self._workers: Any = None
@@ -57,23 +67,27 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **arguments: Any) -> int:
         count: int = super().effective_n_jobs(n_jobs)
+        max_tasks = arguments.pop("maxtasksperchild", self._max_tasks)
         is_alone = choose_placement(self._options) is Placement.HERE and not self._options.resumes
         if is_child() or (count == 1 and (n_jobs != -1 or is_alone)):
             return int(super().configure(n_jobs, parallel, **arguments))
         self._loky_arguments = arguments
         self.parallel = parallel
-        self._reconfigure = functools.partial(self.configure, n_jobs, parallel, **arguments)
+        self._reconfigure = functools.partial(self.configure, n_jobs, parallel, maxtasksperchild=max_tasks, **arguments)
         given = self._arguments | arguments
         processes = Processes(
             max_workers=None if n_jobs == -1 else count,
             context=None,  # a fork of a process that has used OpenMP can hang
             initializer=given.get("initializer"),
             initargs=given.get("initargs", ()),
+            max_calls_per_child=max_tasks,
         )
-        self._key = None if processes.initializer else (count, self._options)
+        self._key = None if processes.initializer or max_tasks else (count, self._options)
         self._core = _idle.pop(self._key, None) if self._key else None
         if self._core is None:
             self._core = Core(processes, self._options, count, is_awaited=False)
+        if max_tasks:  # loky never replaces a process
+            self._core.own.uses_loky = False
         self._core.own.run_in_loky = self._run_in_loky
         self._core.scheduler.on_tick = self._read_ahead
         return self.effective_n_jobs(n_jobs)
@@ -109,6 +123,8 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
             future = self._submit(func)
         except Exception as exc:  # noqa: BLE001 -- joblib also submits from callbacks, where it would be lost
             future.set_exception(exc)
+        if hasattr(self, "wrap_future_result"):  # before joblib 1.3
+            vars(future)["get"] = functools.partial(self.wrap_future_result, future)
         if callback is not None:
             future.add_done_callback(callback)
         return future
@@ -143,8 +159,12 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
             configure = getattr(joblib, "parallel_config", None) or joblib.parallel_backend  # before joblib 1.3
             self._scope = functools.partial(configure, backend, n_jobs=n_jobs)
         self._function = name_function(batch.items[0][0])
+        if (self.inner_max_num_threads or 1) > 1 and (not self._core.starts_here or self._core.helping_processes):
+            NOTICES.add(
+                wrap_notice("inner_max_num_threads applies only here. Each worker sets its own number of threads.")
+            )
         future: CallFuture[Any] = CallFuture()
-        receiver = ChunkReceiver(len(batch), functools.partial(finish_future, future, 0))
+        receiver = ChunkReceiver(len(batch), functools.partial(_finish, future))
         self._core.submit(own.Chunk(batch.items, scope=self._scope), receiver, self._series)
         return future
 
@@ -188,3 +208,11 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
                     return
                 self._extra_batches += 1
                 self.parallel.dispatch_next()
+
+
+def _finish(future: CallFuture[Any], is_success: bool, value: Any) -> None:
+    if not is_success and isinstance(value, TaskError) and value.reason == Reason.CRASHED:
+        cause = value.__cause__
+        value = TerminatedProcess(value.function, value.task, value.reason, value.message)
+        value.__cause__ = cause
+    finish_future(future, 0, is_success, value)

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from multiprocessing.reduction import ForkingPickler
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.dropin.encoding.pickling import is_definition
+from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky, reduce_for_multiprocessing
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
@@ -26,7 +26,7 @@ from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.variables import list_variables
 
@@ -75,6 +75,7 @@ class Preparer:
         self._pool: Final = pool
         self._own: Final = own
         self._is_metered: Final = bool(pool.options.job.reward_wei) or pool.options.job.is_spot_checked
+        self._is_joblib: Final = pool.processes.context is None
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._tracker: Tracker | None = None
@@ -122,7 +123,7 @@ class Preparer:
             except NeedsThisMachine:
                 raise
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
-                failures[piece.first_index + offset] = exc
+                failures[piece.first_index + offset] = _wrap_as_loky(exc) if self._is_joblib else exc
                 continue
             is_full = held_bytes > MAX_HELD_BYTES
             if sender is None:
@@ -154,7 +155,7 @@ class Preparer:
     def pickle_together(self, piece: Piece) -> Call:
         """Return one call for all of a piece. The errors of the standard pickler pass through."""
         chunk = piece.chunk
-        data = b"" if self._own.uses_loky else bytes(ForkingPickler.dumps(chunk, pickle.HIGHEST_PROTOCOL))
+        data = b"" if self._own.uses_loky else bytes(ForkingPickler.dumps(chunk))
         name = name_function(chunk.get_function())
         if (context := self._contexts.get((name,))) is None:
             context = self._contexts[name,] = Context(name, None, self.program)
@@ -177,7 +178,8 @@ class Preparer:
 
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
-            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope)
+            reduce_argument = reduce_for_loky if self._is_joblib else reduce_for_multiprocessing
+            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reduce_argument)
         return series.pickler
 
     def _is_stateless(self, chunk: Chunk, series: Series) -> bool:
@@ -266,6 +268,14 @@ class Preparer:
         dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
         self._contexts.clear()
+
+
+def _wrap_as_loky(error: Exception) -> Exception:
+    if isinstance(error, SwarmError | pickle.PicklingError):
+        return error
+    wrapper = pickle.PicklingError(f"Could not pickle the task to send it to the workers: {error}")
+    wrapper.__cause__ = error
+    return wrapper
 
 
 def _summarize(invocation: Invocation) -> str | None:

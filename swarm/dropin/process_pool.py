@@ -41,6 +41,24 @@ _standard: Any = multiprocessing.pool
 _Task = tuple[int, int, Callable[..., Any], Any, Any]
 
 
+class _RemoteProcess:
+    """The entry of ``Pool._pool`` for a worker's process. It lives as long as its pool, and has no PID here."""
+
+    pid = None
+    daemon = True
+
+    def __init__(self, pool: Pool, index: int) -> None:
+        self.name: Final = f"SwarmWorker-{index + 1}"
+        self._pool: Final = pool
+
+    @property
+    def exitcode(self) -> int | None:
+        return None if self.is_alive() else 0
+
+    def is_alive(self) -> bool:
+        return bool(self._pool._state == RUN or (self._pool._state == CLOSE and self._pool._unfinished))
+
+
 class Pool(multiprocessing.pool.Pool):
     """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
 
@@ -104,7 +122,7 @@ class Pool(multiprocessing.pool.Pool):
         """The base class chooses the size of its chunks from the length of this."""
         count = self._core.count_processes()
         own = list(self._core.own.by_pid.values())
-        return own if self._core.starts_here and len(own) == count else range(count)
+        return own if self._core.starts_here and len(own) == count else [_RemoteProcess(self, n) for n in range(count)]
 
     def close(self) -> None:
         """Accept no more calls."""

@@ -7,7 +7,6 @@ at once, so they need no queue other than that of the processes.
 from __future__ import annotations
 
 import functools
-import pickle
 import threading
 from collections.abc import Callable
 from multiprocessing.reduction import ForkingPickler
@@ -57,7 +56,7 @@ class Shortcut:
         if invocation[0] is not self._function or (self._pending >= self._max_pending and not self._wait()):
             return False
         try:
-            data = bytes(ForkingPickler.dumps(Chunk([invocation]), pickle.HIGHEST_PROTOCOL))
+            data = bytes(ForkingPickler.dumps(Chunk([invocation])))
         except Exception:  # noqa: BLE001 -- the usual way reports it
             return False
         if not self._scheduler.begin_bypass():

@@ -32,6 +32,8 @@ from swarm.content.dropin_format import CLOUDPICKLE, FUNCTIONS, VOLATILE, pin
 __all__: list[str] = []
 
 MAIN: Final = "__main__"
+#: Returns what ``__reduce__`` would, or None to pickle a value as usual.
+Reducer = Callable[[Any], Any]
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
 _CACHED_FUNCTION: Final = type(functools.cache(len))
 #: Positions among the arguments of ``CodeType``.
@@ -41,6 +43,7 @@ _FIRST_LINE_INDEX: Final = 13
 _VOLATILE_BYTES: Final = VOLATILE.encode()
 _VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _MAX_DIGESTED_BYTES: Final = 10**9
+_MEMMAP_ATTRIBUTES: Final = ("filename", "offset", "mode")
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
     type(threading.Lock()): threading.Lock,
@@ -109,6 +112,8 @@ class Pickler(_Base):  # type: ignore[misc]
         file: Gets the pickles, which are then not returned.
     """
 
+    reduce_argument: Reducer | None = None
+
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
     ) -> None:
@@ -164,7 +169,7 @@ class Pickler(_Base):  # type: ignore[misc]
             args[_FIRST_LINE_INDEX] = _Reduced(_read_line, f"{VOLATILE}{value.co_firstlineno:032}")
             args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)
-        reduced = super().reducer_override(value)
+        reduced = (self.reduce_argument and self.reduce_argument(value)) or super().reducer_override(value)
         match reduced:
             case (_, _, (dict(attributes), _), *_) if issubclass(type(value), type):
                 attributes["__qualname__"] = value.__qualname__
@@ -221,9 +226,15 @@ class Pickled:
     """
 
     def __init__(
-        self, value: object, earlier: Sequence[Pickled], known: Mapping[str, object], inspect: Callable[[Any], None]
+        self,
+        value: object,
+        earlier: Sequence[Pickled],
+        known: Mapping[str, object],
+        inspect: Callable[[Any], None],
+        reduce_argument: Reducer | None = None,
     ) -> None:
         self._value: Final = value
+        self._reduce_argument: Final = reduce_argument
         self._earlier: Final[Sequence[Pickled]] = earlier
         # Looking up each object is slow, and few arguments share any with their function.
         if len(earlier) <= 1:
@@ -244,6 +255,7 @@ class Pickled:
     def _dump(self, pickler: Pickler) -> None:
         for other in self._earlier:
             pickler._cells.update(other._pickler._cells)
+        pickler.reduce_argument = self._reduce_argument
         self._pickler: Pickler = pickler
         self.data = pickler.dumps(self._value)
 
@@ -258,6 +270,31 @@ class _ReferringPickler(Pickler):
             if id(value) in references:
                 return position, references[id(value)]
         return None
+
+
+def reduce_for_multiprocessing(value: Any) -> Any:
+    """Reduce an array with the default protocol, which up to Python 3.13 makes it writable and native in byte order.
+
+    With ours, an array keeps both properties, as a global does in a fork. Other arrays are left alone, because their
+    pickles identify the calls of earlier runs.
+    """
+    if _is_numpy(value, "ndarray") and not (value.flags.writeable and value.dtype.isnative):
+        return value.__reduce_ex__(pickle.DEFAULT_PROTOCOL)
+    return None
+
+
+def reduce_for_loky(value: Any) -> Any:
+    """Keep a read-only ``memmap`` read-only, and keep the name of its file. loky would map that file again."""
+    if not _is_numpy(value, "memmap") or value.flags.writeable:
+        return None
+    numpy = sys.modules["numpy"]
+    state = SimpleNamespace(**{name: getattr(value, name) for name in _MEMMAP_ATTRIBUTES})
+    copy_attributes = functools.partial(functools.update_wrapper, assigned=_MEMMAP_ATTRIBUTES, updated=())
+    return numpy.ndarray.view, (numpy.asarray(value), type(value)), state, None, None, copy_attributes
+
+
+def _is_numpy(value: object, name: str) -> bool:
+    return (type(value).__module__, type(value).__name__) == ("numpy", name)
 
 
 def _has_identity(value: Any) -> bool:

@@ -36,11 +36,12 @@ _LIBRARY_CLASSES: Final = re.compile(
     r"|(numpy\.linalg|scipy\.(stats|optimize|integrate))\.[\w.]+Results?"
     r"|scipy\.stats\.\w+\.ConfidenceInterval|scipy\.optimize\.\w+\.LbfgsInvHessProduct"
     r"|scipy\.integrate\._ivp\.\w+\.(OdeSolution|\w+DenseOutput)|sklearn\.utils\._bunch\.Bunch"
-    r"|subprocess\.CompletedProcess|urllib\.parse\.(Defrag|Parse|Split)Result(Bytes)?|pylint\.utils\.linterstats\.LinterStats"
+    r"|sklearn\.calibration\._CalibratedClassifier|pylint\.utils\.linterstats\.LinterStats"
+    r"|subprocess\.CompletedProcess|urllib\.parse\.(Defrag|Parse|Split)Result(Bytes)?"
 )
 _ESTIMATORS: Final = re.compile(
-    r"sklearn\.(covariance|cross_decomposition|decomposition|discriminant_analysis|dummy|feature_selection|impute"
-    r"|kernel_ridge|linear_model|mixture|multiclass|multioutput|naive_bayes|pipeline|preprocessing)\..+"
+    r"sklearn\.(calibration|covariance|cross_decomposition|decomposition|discriminant_analysis|dummy|feature_selection"
+    r"|impute|kernel_ridge|linear_model|mixture|multiclass|multioutput|naive_bayes|pipeline|preprocessing)\..+"
 )
 #: Other classes that those of the program may extend.
 _MIXINS: Final = re.compile(
@@ -87,8 +88,8 @@ def check_class(kind: type, own_modules: Collection[str]) -> None:
 
 
 def _is_listed(kind: type) -> bool:
-    if _ESTIMATORS.fullmatch(name_type(kind)):
-        return "sklearn.base.BaseEstimator" in map(name_type, kind.__mro__)
+    if _ESTIMATORS.fullmatch(name_type(kind)) and "sklearn.base.BaseEstimator" in map(name_type, kind.__mro__):
+        return True
     return kind in _BASES or bool(_LIBRARY_CLASSES.fullmatch(name_type(kind)))
 
 

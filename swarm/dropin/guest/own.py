@@ -327,7 +327,7 @@ def _pickle_values(values: object, *, is_pool: bool) -> bytes:
     if type(values) is list and _PLAIN.issuperset(map(type, values)):
         return pickle.dumps(values, pickle.HIGHEST_PROTOCOL)
     try:
-        return bytes(ForkingPickler.dumps(values, pickle.HIGHEST_PROTOCOL))
+        return bytes(ForkingPickler.dumps(values))
     except Exception as exc:
         with contextlib.suppress(Exception):
             return dumps(values)

@@ -11,7 +11,7 @@ import attrs
 from cachetools import LRUCache
 
 from swarm.content.scalars import SCALAR_TYPES
-from swarm.dropin.encoding.pickling import Pickled, digest_stable, has_volatile, is_definition
+from swarm.dropin.encoding.pickling import Pickled, Reducer, digest_stable, has_volatile, is_definition
 from swarm.dropin.pickles.state import State
 from swarm.errors import ConfigurationError
 
@@ -108,10 +108,11 @@ class CallPickler:
         scope: Returns the context manager within which each call runs.
     """
 
-    def __init__(self, state: State, parts: Parts, scope: object) -> None:
+    def __init__(self, state: State, parts: Parts, scope: object, reduce_argument: Reducer) -> None:
         self._state: Final = state
         self._parts: Final = parts
         self._scope: Final = scope
+        self._reduce_argument: Final = reduce_argument
         #: The parts of the previous call. Each may refer to objects in those before it.
         self._chain: Final[list[_Link]] = []
 
@@ -142,7 +143,7 @@ class CallPickler:
         del self._chain[1 if is_name else 0 :]
 
     def _pickle(self, value: object, count: int) -> Pickled:
-        return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]])
+        return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]], self._reduce_argument)
 
     def _link(self, position: int, value: object, pickled: Pickled) -> None:
         self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data))]

@@ -141,9 +141,9 @@ class State:
         self._unpicklable: Final[dict[str, object]] = {}
         self._pickler: Final = Pickler(self._unpicklable)
 
-    def pickle_part(self, value: object, earlier: Sequence[Pickled] = ()) -> Pickled:
+    def pickle_part(self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None) -> Pickled:
         """Pickle a function or arguments, and note the globals that they use."""
-        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
+        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect, reduce_argument)
 
     def follow(self) -> None:
         """Note what the origin's pickles use, as if this state had made them."""

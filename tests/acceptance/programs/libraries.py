@@ -1,6 +1,9 @@
 """A program whose pools are inside libraries."""
 
-from joblib import Parallel, delayed
+import multiprocessing
+import pickle
+
+from joblib import Parallel, delayed, parallel_config
 from tqdm.contrib.concurrent import process_map
 
 
@@ -15,4 +18,12 @@ if __name__ == "__main__":
         Parallel(n_jobs=2)(delayed(divmod)(1, number) for number in range(3))
     except ZeroDivisionError as error:
         print(error)
+    try:
+        Parallel(n_jobs=2)([delayed(list)(number for number in range(3))])
+    except pickle.PicklingError:
+        print("a generator cannot be sent")
+    with parallel_config("multiprocessing", maxtasksperchild=1):
+        print(Parallel(n_jobs=2)([delayed(abs)(-1)]))
+    with multiprocessing.Pool(2) as pool:
+        print({(process.is_alive(), process.exitcode) for process in pool._pool})
     print(process_map(scale, range(3), disable=True))

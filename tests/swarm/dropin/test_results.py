@@ -11,6 +11,7 @@ import pydantic
 import pytest
 from dateutil import tz
 from scipy import integrate, optimize, sparse, stats
+from sklearn.calibration import CalibratedClassifierCV
 from sklearn.decomposition import PCA
 from sklearn.impute import SimpleImputer
 from sklearn.linear_model import LogisticRegression, Ridge
@@ -117,7 +118,8 @@ def test_scipy_results_arrive_unchanged():
 
 
 def test_fitted_estimators_predict_the_same():
-    for steps in [(OneHotEncoder(), Ridge()), (SimpleImputer(), StandardScaler(), PCA(2), LogisticRegression())]:
+    classifier = CalibratedClassifierCV(LogisticRegression(), cv=2)
+    for steps in [(OneHotEncoder(), Ridge()), (SimpleImputer(), StandardScaler(), PCA(2), classifier)]:
         model = make_pipeline(*steps).fit(X, Y)
         assert (unpack(pack(model)).predict(X) == model.predict(X)).all()
 
