@@ -56,8 +56,17 @@ def _check_codes(codes: Any) -> Any:
     return codes
 
 
+def _check_labels(columns: list[Any], *indexes: Any) -> None:
+    """Reject the label from which NumPy would take a memory address. The items of a series are also its attributes."""
+    if any(values.dtype == object for values in columns):
+        for index in indexes:
+            if index.dtype.kind in "OU" and index.nlevels == 1 and "__array_interface__" in index:
+                raise ValueError("a series or a frame has the label __array_interface__")
+
+
 def _build_series(values: Any, index: Any, name: object, attributes: dict[Any, Any]) -> Any:
     series = pd.Series(_check_column(values, len(index)), index, values.dtype, name, copy=False)
+    _check_labels([values], index)
     series.attrs = attributes
     return series
 
@@ -78,6 +87,7 @@ def _build_frame(labels: Any, index: Any, columns: list[Any], attributes: dict[A
     rows = pd.RangeIndex(len(index))
     series = {position: _build_series(values, rows, None, {}) for position, values in enumerate(columns)}
     frame = pd.DataFrame(series, rows, copy=len(columns) > _MAX_SEPARATE_COLUMNS)
+    _check_labels(columns, index, labels)
     frame.index = index
     frame.columns = labels
     frame.attrs = attributes

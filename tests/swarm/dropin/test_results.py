@@ -171,6 +171,13 @@ def test_worker_cannot_set_special_attributes():
             unpack(packed)
 
 
+@pytest.mark.parametrize("convert", [pd.Series, pd.DataFrame, lambda series: series.to_frame().T])
+def test_worker_cannot_give_numpy_an_address_through_a_label(convert):
+    series = pd.Series([{"data": (8, False)}], ["__array_interface__"])
+    with pytest.raises(MalformedInput, match="__array_interface__"):
+        pack(convert(series))
+
+
 def test_worker_cannot_give_a_model_special_attributes():
     packed = pack(Order(item=1, other=2))
     next(step[2] for step in packed["$objects"] if step[2] == {"other": 2})["__array_interface__"] = {}
