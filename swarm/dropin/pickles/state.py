@@ -146,9 +146,9 @@ class State:
         self._defined: Final[set[str]] = set()
         self._pickler: Final = Pickler(self._unpicklable)
 
-    def pickle_part(self, value: object, earlier: Sequence[Pickled] = ()) -> Pickled:
+    def pickle_part(self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None) -> Pickled:
         """Pickle a function or arguments, and note the globals that they use."""
-        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect)
+        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect, reduce_argument)
 
     def add_called(self, function: Any) -> None:
         while type(function) is functools.partial:
