@@ -36,7 +36,7 @@ _LIBRARY_CLASSES: Final = re.compile(
     r"|(numpy\.linalg|scipy\.(stats|optimize|integrate))\.[\w.]+Results?"
     r"|scipy\.stats\.\w+\.ConfidenceInterval|scipy\.optimize\.\w+\.LbfgsInvHessProduct"
     r"|scipy\.integrate\._ivp\.\w+\.(OdeSolution|\w+DenseOutput)|sklearn\.utils\._bunch\.Bunch"
-    r"|sklearn\.calibration\._CalibratedClassifier|pylint\.utils\.linterstats\.LinterStats"
+    r"|sklearn\.calibration\._CalibratedClassifier|pylint\.(utils\.linterstats\.LinterStats|checkers\.\w+\.LineSet)"
     r"|subprocess\.CompletedProcess|urllib\.parse\.(Defrag|Parse|Split)Result(Bytes)?"
 )
 _ESTIMATORS: Final = re.compile(
