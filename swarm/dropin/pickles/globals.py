@@ -35,6 +35,7 @@ _INITIALIZER: Final = "the initializer"
 #: A global of these types can change only by being bound again, which a state does not see.
 _CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
 _TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
+_DIGEST_BYTES: Final = 32
 _numbers: Final = itertools.count(1)
 
 
@@ -178,7 +179,9 @@ class Globals:
             if self._keeper is None or (key and (_is_constant(key, value) or hasattr(type(value), "cache_info"))):
                 return None
             self._keeper.ask(key)
-            return self._keeper.read_answer()
+            digest = self._keeper.read_answer()
+        # Some libraries hang in a fork. The own lane could not run their calls either.
+        return digest if digest and len(digest) == _DIGEST_BYTES else None
 
     def _answer(self, key: Global | Callable[[], bytes] | None) -> bytes | None:
         if callable(key):
