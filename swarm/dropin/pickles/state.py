@@ -223,7 +223,7 @@ class State:
             raise NeedsThisMachine(SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
-        attributes = [(layers.set_global, (MAIN, *one)) for one in self._adopt_classes(values)]
+        attributes = list(self._adopt_classes(values))
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
         ordered = (*(key for key, value in values.items() if not _is_data(value)), *reversed(data))
@@ -312,8 +312,8 @@ class State:
         for key, value in failures.items():
             yield self.pickle_step(layers.check_global, *key, type(value).__qualname__)
 
-    def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[str, object]]:
-        """Send by name the classes that running the script has defined, and yield their attributes, which may differ.
+    def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[object, tuple[object, ...]]]:
+        """Send by name the classes that running the script has defined, and yield the steps that set their attributes.
 
         A global that cannot be pickled may refer to such a class, so a copy would be a second one.
         """
@@ -321,7 +321,9 @@ class State:
             is_defined = key.module == MAIN and key.name in self._defined and issubclass(type(value), type)
             if is_defined and find_main_name(value, self._namespaces[MAIN]) == key.name:
                 self._unpicklable[key.name] = value
-                yield from ((f"{key.name}.{name}", member) for name, member in _list_attributes(value) if name)
+                for name, member in _list_attributes(value):
+                    if name:
+                        yield layers.set_global, (MAIN, f"{key.name}.{name}", member)
 
     def _compile_script(self, names: set[str]) -> CodeType:
         """Compile the statements of the main module that had run, outside of its guard, and that set some globals."""
