@@ -103,7 +103,7 @@ class Observer:
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
-        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else os.environ['TMPDIR']}/.programs")
+        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else self._home}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()

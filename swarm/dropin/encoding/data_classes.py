@@ -116,6 +116,19 @@ def _list_uses(function: FunctionType) -> Iterator[_Use]:
                 yield _Use(step.opname, step.argval, is_variable and loaded == first_argument)
 
 
+def _may_act(method: FunctionType) -> bool:
+    """Return whether a method, or a global function that it calls, has a name with which it could reach files."""
+    functions = [method]
+    for function in functions:
+        for use in _list_uses(function):
+            if _ACTIONS.fullmatch(use.name):
+                return True
+            called = function.__globals__.get(use.name) if use.operation == "LOAD_GLOBAL" else None
+            if type(called) is FunctionType and called not in functions:
+                functions.append(called)
+    return False
+
+
 @functools.cache
 def _list_attributes(kind: type) -> set[str]:
     """Return the names of a class's fields and properties, and of the attributes that its methods set."""
@@ -163,7 +176,7 @@ class _Inspection:
                 if name not in _SPECIAL_METHODS:
                     return False
             elif _is_record(kind) and type(member) in (FunctionType, classmethod, staticmethod):
-                return not any(_ACTIONS.fullmatch(use.name) for use in _list_uses(functions[0]))
+                return not _may_act(functions[0])
         return all(self.is_harmless(function, kind) for function in functions)
 
     def _is_harmless_function(self, function: FunctionType, owner: type) -> bool:

@@ -25,6 +25,7 @@ from swarm.dropin.encoding.result_classes import is_special
 __all__: list[str] = []
 
 _IMAGE_MODES: Final = re.compile(r"1|L|LA|P|PA|I|F|I;16[LB]?|RGB|RGBA|CMYK|YCbCr|LAB|HSV")
+_MAX_NAME_CHARS: Final = 100_000
 _POLARS_NUMBERS: Final = re.compile(r"Boolean|U?Int(8|16|32|64)|Float(32|64)")
 #: The name, dimensions, data, attributes and encoding.
 _VARIABLE_PARTS: Final = 5
@@ -278,10 +279,16 @@ def _build_chunked_array(_: type, empty: Any, *chunks: Any) -> object:
     return pyarrow.chunked_array(chunks, empty.type)
 
 
+def _check_names(names: Sequence[str]) -> None:
+    """Limit the names of a table's columns. Arrow copies each, even if all of them are one object."""
+    _require(sum(map(len, names)) <= _MAX_NAME_CHARS, "the names of its columns are too long")
+
+
 def _split_table(table: Any) -> Sequence[object]:
     # Metadata can name extension types, and pandas acts on it.
     _require(not table.schema.metadata and not any(field.metadata for field in table.schema), "it has metadata")
     _require(table.num_columns or not table.num_rows, "it has rows without columns")
+    _check_names(table.schema.names)
     return [table.schema.names, [field.nullable for field in table.schema], *table.columns]
 
 
@@ -289,6 +296,7 @@ def _build_table(kind: Any, names: Any, are_nullable: Any, *columns: Any) -> obj
     pyarrow = sys.modules["pyarrow"]
     _require_types([names, are_nullable], list)
     _require_types([*names, *are_nullable], str, bool)
+    _check_names(names)
     _require(all(isinstance(column, pyarrow.Array | pyarrow.ChunkedArray) for column in columns))
     fields = zip(names, [column.type for column in columns], are_nullable, strict=True)
     table = kind.from_arrays(list(columns), schema=pyarrow.schema(itertools.starmap(pyarrow.field, fields)))

@@ -29,6 +29,7 @@ from swarm.dropin.pickles.sources import find_edited
 from swarm.dropin.pickles.state import Global, Layer, State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.placement import Placement
+from swarm.errors import SwarmError
 from swarm.formatting.paths import show_path
 from swarm.privacy.source import describe_function
 
@@ -82,7 +83,8 @@ class Imitation:
         if difference := self._program.find_change(self._state, keys):
             self._refuse(difference)
         if self._start_method != "loky":
-            self._check_effects()
+            with self._refuse_on_error():
+                self._check_effects()
 
     def take_layers(self) -> Iterator[Layer]:
         """Yield the layers that must follow the globals. The bundle must have the modules of those.
@@ -98,7 +100,18 @@ class Imitation:
             for function, args in steps:
                 yield Layer(self._state.pickle_step(function, *args), [], [])
         if self._start_method == "fork" or self._program.script is not None:
-            yield from filter(None, [self._libraries.take_layer(self._state)])
+            with self._refuse_on_error():
+                yield from filter(None, [self._libraries.take_layer(self._state)])
+
+    @contextlib.contextmanager
+    def _refuse_on_error(self) -> Iterator[None]:
+        """Keep an unusual program from failing only because its source cannot be analysed."""
+        try:
+            yield
+        except (NeedsThisMachine, SwarmError):
+            raise
+        except Exception as exc:  # noqa: BLE001 -- the program's objects may raise anything
+            self._refuse(f"code that cannot be checked ({type(exc).__name__})")
 
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)

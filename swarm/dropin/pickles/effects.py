@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 import random
 from collections.abc import Iterator, Mapping
-from types import FunctionType, MethodType
+from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import is_definition
@@ -15,6 +15,7 @@ from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_
 __all__: list[str] = []
 
 _SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
+_METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)
 
 
 class Effects:
@@ -73,7 +74,7 @@ def list_functions(value: Any) -> Iterator[FunctionType]:
         yield value
     elif is_definition(value) or is_own(str(type(value).__module__)):
         for kind in inspect.getmro(value if issubclass(type(value), type) else type(value)):
-            members = (getattr(one, "__func__", one) if callable(one) else one for one in list(vars(kind).values()))
+            members = (one.__func__ if type(one) in _METHOD_TYPES else one for one in list(vars(kind).values()))
             yield from (member for member in members if type(member) is FunctionType)
     if is_definition(value) and (wrapped := getattr(value, "__wrapped__", value)) is not value:
         yield from list_functions(wrapped)
@@ -81,7 +82,9 @@ def list_functions(value: Any) -> Iterator[FunctionType]:
 
 def find_generator(value: Any) -> str | None:
     """Return the module whose global generator a function, such as ``random.gauss``, belongs to."""
-    owner = getattr(value, "__self__", None) if inspect.isroutine(value) else None
+    # inspect.isroutine() would evaluate a lazy proxy.
+    is_method = type(value) in (MethodType, BuiltinMethodType)
+    owner = value.__self__ if is_method else None
     if owner is random._inst:
         return "random"
     if owner is not None and owner is get_namespace("numpy.random.mtrand").get("_rand"):

@@ -7,6 +7,7 @@ import operator
 import pickle
 import pickletools
 import pkgutil
+import re
 import subprocess
 import sys
 import tempfile
@@ -25,6 +26,8 @@ __all__: list[str] = []
 
 _IMPORT_TIMEOUT_S: Final = 120
 _TEXT_OPERATIONS: Final = frozenset({"BINUNICODE", "BINBYTES", "SHORT_BINBYTES"})
+#: Such as the name of a font.
+_WORDS: Final = re.compile(r"[A-Za-z ,-]+")
 
 
 class ComparisonFailed(Exception):
@@ -55,14 +58,18 @@ class Change(NamedTuple):
     def may_be_secret(self) -> bool:
         """Return whether its name suggests a secret, or it has any text that is not plainly harmless."""
         texts = _list_texts(self.data)
-        is_plain_text = all(len(text) < MIN_SECRET_CHARS or is_plain(text) for text in texts)
-        if any(map(is_random, texts)) or not (is_plain_text or self.has_default):
+        if any(is_random(text) or not self._is_harmless(text) for text in texts):
             return True
         has_value = any(value for code, value, _ in pickletools.genops(self.data or b".") if code.name != "PROTO")
-        names = [self.variable.setter or self.variable.path[-1], *map(str, self.keys)]
+        names = [self.variable.setter or "", *self.variable.path, *map(str, self.keys)]
         if len(texts) > 1:  # some may be the keys of a dictionary
             names += texts
-        return has_value and any(has_suspect_name(name) or is_sensitive_name(name) for name in names)
+        return has_value and any(map(_names_secret, names))
+
+    def _is_harmless(self, text: str) -> bool:
+        if len(text) < MIN_SECRET_CHARS:
+            return True
+        return bool(_WORDS.fullmatch(text)) if self.has_default and " " in text else is_plain(text)
 
     def build_step(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return a function and its arguments. They name only the standard library, so any worker can run them."""
@@ -134,6 +141,10 @@ def _compare(variable: Variable, keys: tuple[Any, ...], old: Description | None,
     # An item that starts as a bare object is chosen on each machine when it is first used, as a display's backend is.
     elif (kind, digest) != (old_kind, old_digest) and not (keys and old_kind == "object"):
         yield Change(variable, keys, data, is_list=kind == old_kind == "list", has_default=any(_list_texts(old_data)))
+
+
+def _names_secret(name: str) -> bool:
+    return has_suspect_name(name) or is_sensitive_name(name) or name.lower() in ("headers", "licence", "license")
 
 
 def _list_texts(data: bytes | None) -> list[str]:

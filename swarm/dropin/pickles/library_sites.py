@@ -91,8 +91,8 @@ def list_sites(modules: set[str]) -> Iterator[Site]:
 def list_module_uses(module: str) -> Iterator[Use]:
     namespace = get_namespace(module)
     files = [namespace.get("__file__") or COMMAND]
-    if module == MAIN and "get_ipython" in namespace:
-        files = list(getattr(namespace["get_ipython"]().compile, "_filename_map", ()))
+    if module == MAIN and "get_ipython" in namespace and (shell := namespace["get_ipython"]()):
+        files = list(getattr(shell.compile, "_filename_map", ()))
     for file in files:
         yield from list_file_uses(file)
 

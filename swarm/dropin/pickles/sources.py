@@ -68,6 +68,9 @@ def _has_code(source: bytes, file: str, expected: set[CodeType]) -> bool:
         return False
     for code in pending:
         pending += (constant for constant in code.co_consts if isinstance(constant, CodeType))
-    # A decorator may have replaced a function's code with a renamed copy.
-    compiled = {(code.co_code, code.co_names, code.co_consts) for code in pending}
-    return all((code.co_code, code.co_names, code.co_consts) in compiled for code in expected)
+    return {*map(_describe, expected)} <= {*map(_describe, pending)}
+
+
+def _describe(code: CodeType) -> tuple[object, ...]:
+    """Return what a function does. A decorator may have replaced its code with a renamed copy, and 2 equals 2.0."""
+    return code.co_code, code.co_names, code.co_consts, tuple(map(type, code.co_consts))

@@ -135,9 +135,22 @@ class CallsOwnMethod:
         return self.clear()
 
 
+def discard(path):
+    os.remove(path)
+
+
+@dataclasses.dataclass
+class CallsHelper:
+    path: str
+
+    def close(self):
+        discard(self.path)
+
+
 @pytest.mark.parametrize(
     "kind",
     [
+        CallsHelper,
         *(CallsFunction, CallsMethod, Dispatches, Imports, Formats, Forwards, HasAddress, Inherits, Loads),
         *(CallsOwnMethod, tempfile.TemporaryDirectory, importlib.metadata.EntryPoint, logging.FileHandler),
         *(typing.ForwardRef, functools.partial, types.GenericAlias, type, bool, map),

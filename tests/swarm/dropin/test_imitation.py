@@ -17,6 +17,8 @@ OPTIONS = {"style": "plain", "nested": {"depth": 1}, "backend": object()}
 PATHS = ["first"]
 api_key = None
 account = None
+connection = "host=localhost"
+headers = {}
 lock = None
 is_loaded = False
 seen = {}
@@ -46,6 +48,9 @@ from lib import PATHS
 from swarm.dropin.pickles.library_changes import find_changes
 from swarm.dropin.pickles.library_sites import list_sites
 
+def get_ipython():
+    pass
+
 def configure():
     import lib as local
     local.LIMIT = 2
@@ -60,6 +65,8 @@ PATHS.append("second")
 csv.field_size_limit(5)
 lib.api_key = "word"
 lib.account = "ann:s3cr3t!pass"
+lib.connection = "host=db password=Summer2024"
+lib.headers["X-Lab"] = "opensesame"
 lib.lock = threading.Lock()
 
 variables = [variable for site in list_sites(set()) for variable in site.variables]
@@ -74,9 +81,12 @@ import itertools, json, random
 from swarm.dropin.pickles.effects import Effects
 
 TABLE, SEEN, NUMBERS = {}, [], itertools.count()
+class Lazy:
+    __class__ = property(lambda self: 1 / 0)
+LAZY = Lazy()
 
 def pure(x):
-    SEEN = []
+    SEEN = [LAZY]
     SEEN.append(TABLE[x])
 def assign():
     global model
@@ -112,6 +122,8 @@ def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_p
         "lib._level": True,
         "lib.account": "secret",
         "lib.api_key": "secret",
+        "lib.connection": "secret",
+        "lib.headers X-Lab": "secret",
         "lib.lock": False,
     }
 
@@ -120,7 +132,7 @@ def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_p
 def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, arguments):
     write_files(tmp_path, {"main.py": EFFECTS})
     assert run(tmp_path, *arguments) == {
-        "pure": [["TABLE"], [], [], []],
+        "pure": [["LAZY", "TABLE"], [], [], []],
         "indirect": [["TABLE"], ["model"], ["NUMBERS", "TABLE"], []],
         "draw": [["model"], [], [], ["random"]],
     }
