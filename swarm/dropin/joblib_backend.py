@@ -12,7 +12,7 @@ from typing import Any, Final
 import joblib
 from joblib.executor import get_memmapping_executor
 from joblib.externals.loky.process_executor import TerminatedWorkerError
-from joblib.parallel import BatchedCalls, LokyBackend
+from joblib.parallel import BatchedCalls, LokyBackend, MultiprocessingBackend
 
 from swarm.dropin.core import Core
 from swarm.dropin.guest import own
@@ -52,7 +52,7 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
     def __init__(self, **options: Any) -> None:
         self._arguments: Final = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
         super().__init__(**self._arguments)
-        #: An option of joblib's ``multiprocessing`` backend, which this one also replaces.
+        #: An option of joblib's ``multiprocessing`` backend, which this one replaces on workers.
         self._max_tasks: int | None = options.pop("maxtasksperchild", None)
         self._options: Final = parse_options(**options)
         self._core: Core | None = None
@@ -208,6 +208,19 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
                     return
                 self._extra_batches += 1
                 self.parallel.dispatch_next()
+
+
+def create_forking_backend(**options: Any) -> Any:
+    """Return the backend named ``multiprocessing``. Its forks inherit state that the processes of loky lack."""
+    defaults = parse_options()
+    placement = choose_placement(defaults)
+    if not placement.starts_here or defaults.resumes:
+        return SwarmBackend(**options)
+    if placement is Placement.BOTH:
+        NOTICES.add(
+            wrap_notice('joblib\'s backend "multiprocessing" runs on this machine. To let workers help, use "loky".')
+        )
+    return MultiprocessingBackend(**options)
 
 
 def _finish(future: CallFuture[Any], is_success: bool, value: Any) -> None:

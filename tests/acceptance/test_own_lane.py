@@ -183,6 +183,16 @@ def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(user):
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n[5]\n", "")
 
 
+def test_the_forks_of_joblib_inherit_the_settings_of_libraries(user):
+    user.compare("""
+        import calendar, joblib
+        calendar.setfirstweekday(6)
+        def read():
+            return calendar.firstweekday()
+        print(joblib.Parallel(2, backend="multiprocessing")([joblib.delayed(read)()]))
+    """)
+
+
 def test_a_crash_fails_only_its_own_call_and_an_initializer_fails_all(user):
     done = user.run("""
         import concurrent.futures, multiprocessing, os

@@ -94,7 +94,9 @@ def _replace_class(standard: Any, replacement: type) -> None:
     def create(kind: type, *_args: object, **_kwargs: object) -> object:
         if is_child() or issubclass(kind, replacement | multiprocessing.pool.ThreadPool):
             return object.__new__(kind)
-        if kind is not standard:
+        if kind.__module__ == "joblib.pool":  # see create_forking_backend
+            POOLS.count += 1
+        elif kind is not standard:
             NOTICES.add(f"{kind.__qualname__} runs on this machine, because it is a subclass of {standard.__name__}.")
         return object.__new__(replacement if kind is standard else kind)
 
@@ -117,6 +119,12 @@ def _create_backend(**options: Any) -> object:
     return SwarmBackend(**options)
 
 
+def _create_forking_backend(**options: Any) -> object:
+    from swarm.dropin.joblib_backend import create_forking_backend
+
+    return create_forking_backend(**options)
+
+
 class _JoblibFinder:
     """An import hook that replaces joblib's backends for processes."""
 
@@ -128,8 +136,9 @@ class _JoblibFinder:
 
         def run_and_replace(joblib: ModuleType) -> None:
             run_module(joblib)
-            for replaced in ("loky", "multiprocessing", "swarm"):
+            for replaced in ("loky", "swarm"):
                 joblib.register_parallel_backend(replaced, _create_backend)
+            joblib.register_parallel_backend("multiprocessing", _create_forking_backend)
 
         spec.loader.exec_module = run_and_replace
         return cast(ModuleSpec, spec)

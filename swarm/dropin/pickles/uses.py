@@ -37,7 +37,7 @@ class Use(NamedTuple):
     Attributes:
         is_imported: The path starts with a module's name, instead of with a global.
         function: The outermost function or class around it, or "" at the top level.
-        argument_count: That of a call whose result is discarded, or else None.
+        argument_count: The number of positional arguments of a call whose result is discarded, or else None.
     """
 
     path: tuple[str, ...]
@@ -153,7 +153,7 @@ def _describe(node: ast.AST, parent: ast.AST, imports: Mapping[str, tuple[str, .
         path = (*imports[path[0]], *path[1:])
     count = None
     if isinstance(node, ast.Call) and isinstance(parent, ast.Expr):
-        count = len(node.args) + len(node.keywords)
+        count = len(node.args)
     return Use(path, action, is_imported, node.lineno, function, count)
 
 
