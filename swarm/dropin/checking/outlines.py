@@ -114,6 +114,8 @@ class _Builder:
         return Array(value.shape, elements.ravel())
 
     def _build_text(self, text: str) -> Outline:
+        if "Traceback (most recent call last):" in text:  # its frames show the pool, and a worker's paths
+            return text.splitlines()[-1]
         lines = text.splitlines()
         if len(lines) < 2:
             return text

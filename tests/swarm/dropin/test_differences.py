@@ -69,6 +69,7 @@ def test_a_part_on_which_the_workers_agree_is_a_difference(here, there, expected
         pytest.param(3e-17, -1e-16, id="residual"),
         pytest.param(np.float32([1, 1e-7]), np.float32([1.000001, -1e-7]), id="single precision"),
         pytest.param("x = 0.30000000000000004", "x = 0.3", id="rounding in text"),
+        pytest.param(*(f"Traceback (most recent call last):\n{one}KeyError" for one in ("  f()\n", "")), id="frames"),
         pytest.param("1.235", "1.234", id="last digit"),
         pytest.param(b"\xff" + bytes(5000), b"\xfe" * 5003, id="binary"),
         pytest.param(Fit(1.0, "filled"), Fit(1.0), id="private attribute"),
