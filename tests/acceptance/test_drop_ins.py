@@ -116,6 +116,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("script_classes", True),
         ("cleared_global", False),
         ("library_secret", False),
+        ("spawn_loaded", False),
     ],
 )
 def test_a_part_of_the_differential_suite(caller, tmp_path, name, runs_on_workers):

@@ -13,7 +13,7 @@ from types import FunctionType
 from typing import Final
 
 from swarm.content.dropin_format import RUNNER
-from swarm.dropin.encoding.pickling import MAIN, Reduced, dumps, pickle_alone
+from swarm.dropin.encoding.pickling import MAIN, Reduced, dumps, is_definition, pickle_alone
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.lanes.fingerprints import read_seeded_state
 from swarm.dropin.lanes.libraries import Libraries
@@ -133,6 +133,25 @@ class Imitation:
                 for module in unseeded:
                     _warn(f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed.")
             self._effects[key] = name, effects
+        if self._effects.keys() != earlier:
+            self._check_main_block(initializer)
+
+    def _check_main_block(self, initializer: Effects) -> None:
+        """Check for a global that the main block has had another module change. New interpreters skip that block."""
+        script = self._program.script
+        if script is None:
+            return
+        changed: set[Global] = set()
+        for use in list_module_uses(MAIN):
+            if use.action is Action.CALL and not use.function and script.is_guarded(use.line):
+                module, path = use.locate(get_namespace(MAIN))
+                effects = Effects(get_namespace(module).get(path[0]) if path else None)
+                changed |= effects.assigned | effects.changed
+        for effects in (initializer, *(one for _, one in self._effects.values())):  # each process repeats these
+            changed -= effects.assigned | effects.changed
+        for key in sorted(changed & self._state.values.keys()):
+            if key.module != MAIN and not is_definition(self._state.values[key]):
+                self._refuse(f"a global that new interpreters may have with another value ({key})")
 
     def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:
         """Check for a global that another function's calls have assigned. Workers have other processes than those."""

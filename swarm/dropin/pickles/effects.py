@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
-from swarm.dropin.encoding.pickling import is_definition
+from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.state import GENERATOR_TYPES, Global, is_own
 from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
 
@@ -57,7 +57,9 @@ class Effects:
         if not is_own(module):
             return None
         key = Global(module, path[0])
-        if use.action is Action.ASSIGN and len(path) == 1:
+        if path == ("globals",) and module != MAIN:  # a module of settings may update all of them in that way
+            self.changed.update(Global(module, name) for name in list(get_namespace(module)))
+        elif use.action is Action.ASSIGN and len(path) == 1:
             self.assigned.add(key)
         elif use.action in (Action.ASSIGN, Action.CHANGE) or _changes_when_used(value):
             self.changed.add(key)

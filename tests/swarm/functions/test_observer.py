@@ -39,6 +39,7 @@ def observe(tmp_path):
         return {name for one, name in json.loads(done.stdout) if one == kind}
 
     write_files(tmp_path, {"tmp/file": "", "library.py": LIBRARY, "extra/late": "", "run.sh": "# /a/b\n/opt/absent"})
+    (tmp_path / "home").mkdir()
     (tmp_path / "extra/late").chmod(0o755)
     return observe
 

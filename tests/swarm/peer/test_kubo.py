@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import itertools
 import json
 import logging
 import os
@@ -173,9 +174,13 @@ async def test_subscribed_kubo_relays_gossip(kubo: Rpc) -> None:
         assert subscribed.is_success
         await eventually(lambda: root.mesh_size and alice.mesh_size)
         with trio.fail_after(TEST_TIMEOUT_S):
-            await root.publish(announcement(root.id, seq=3))
+            for seq in itertools.count(3):  # Kubo may not yet have added alice to its own mesh
+                await root.publish(announcement(root.id, seq=seq))
+                with trio.move_on_after(2):
+                    received = await alice.announcements.receive()
+                    break
 
-            assert (await alice.announcements.receive()).seq == 3
+        assert 3 <= received.seq <= seq
         assert root.id not in alice.peers()
 
 
