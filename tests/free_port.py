@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import os
 import random
@@ -14,12 +15,16 @@ _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = ALL_PORTS[_WORKER :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
 #: Tests may seed the global generator, which would give concurrent tests the same port.
 _random = random.SystemRandom()
+_recent: collections.deque[int] = collections.deque(maxlen=100)
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """Return a port that is currently free."""
+    """Return a port that is currently free. It is none of the last ones, which may be about to be used."""
     while True:
         port = _random.choice(PORTS)
+        if port in _recent:
+            continue
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind((host, port))
+            _recent.append(port)
             return port

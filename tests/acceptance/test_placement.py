@@ -90,7 +90,8 @@ def kill_and_resume(caller, seed, scale):
 
     if seed % 2:  # a run is resumed where it ran
         command = tuple(word for word in command if word != "--with-local")
-    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", SCALE=scale)
+    # With the same arguments as an earlier attempt, the program would resume that one.
+    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", scale, SCALE=scale)
     assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
     assert take_results(caller) == files, done.stderr
     assert "Reused the results of" in done.stderr
