@@ -148,7 +148,7 @@ class Changes:
             self._set_aside(self._all)
             raise Conflict(path)
 
-    def apply(self, needed: Sequence[Stored]) -> None:
+    def apply(self, needed: Sequence[Stored], on_appended: Callable[[str], None] = lambda _: None) -> None:
         """Apply some of the allowed changes, and set the refused ones aside.
 
         Raises:
@@ -160,7 +160,7 @@ class Changes:
             from_calls = {one.entry.path for one in needed if self._is_from_call(one.entry.path)}
             staged = [self._stage(one, cleanup) for one in needed if one.entry.action in _WITH_CONTENT]
             try:
-                with Transaction(self._kept.keep_replaced) as transaction:
+                with Transaction(self._kept.keep_replaced, on_appended) as transaction:
                     directories = self._commit(staged, transaction)
                     self._keep_displaced(staged, transaction)
             except Conflict:

@@ -48,9 +48,11 @@ class Transaction:
 
     Args:
         keep: Gets the path and the hidden name of a version that cannot be put back, because there is a newer one.
+        on_appended: Gets a path as soon as it has been extended.
     """
 
-    def __init__(self, keep: Callable[[str, str], None]) -> None:
+    def __init__(self, keep: Callable[[str, str], None], on_appended: Callable[[str], None] = lambda _: None) -> None:
+        self._on_appended: Final = on_appended
         self.displaced: Final[list[Displaced]] = []
         self._keep: Final = keep
         self._undo: Final = contextlib.ExitStack()
@@ -107,6 +109,7 @@ class Transaction:
         """Extend a file in place, because the program may have it open."""
         self._undo.callback(_remove_appended, staged, path, os.path.getsize(path))
         _append(staged, path)
+        self._on_appended(path)
 
     def create_directory(self, path: str) -> bool:
         """Create a directory and its parents, and return whether it is new."""

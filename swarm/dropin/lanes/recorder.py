@@ -199,9 +199,7 @@ def _summarize(runs: Runs) -> None:
     names = sorted(map(_show, runs.history.list_repeated_appends()))
     NOTICES.add_names("Calls of both runs appended to these files, so check them for duplicates", names[:10])
     names = sorted(map(_show, runs.history.unconfirmed))
-    NOTICES.add_names(
-        "A run was killed during an append, so check these files for missing or duplicate lines", names[:10]
-    )
+    NOTICES.add_names("A run was killed during an append, so check these files for duplicate lines", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
         NOTICES.add(
             f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"

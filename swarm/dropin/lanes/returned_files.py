@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
+import functools
 import itertools
 import os
 import sys
@@ -182,7 +183,7 @@ class Returned:
             if not (author.is_reused and author.history.has_applied(author.call)):
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed) as needed:
-                changes.apply(needed)
+                changes.apply(needed, functools.partial(author.history.confirm_append, author.call))
             summary.add(Section.REFUSED, changes.refused)
             for reason in _REMEDIES.keys() & changes.refused.values():
                 NOTICES.add(_REMEDIES[reason])

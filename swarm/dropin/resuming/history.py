@@ -164,6 +164,11 @@ class History:
                 events.append(self._create(entry.raw_path, OUTSIDE if entry.path == saved else call, identity))
             self._save(events)
 
+    def confirm_append(self, call: int, name: str) -> None:
+        """Record an append at once, because a resumed run may repeat one that is not confirmed."""
+        path = os.fsencode(name)
+        self._save([self._create(path, call, identify(path, math.inf))])
+
     def list_repeated_appends(self) -> list[bytes]:
         """Return the files that this run has appended to, and that also have appends which are not its calls'."""
         paths = []
@@ -278,20 +283,19 @@ class History:
         """Return whether a file has an append that was about to go to an offset.
 
         The own lane appends at any time, so it may have got there first. If the run was killed before it could confirm
-        the append, equal lines may be those of another call. They count only if they occur once, and the file is named.
+        the append, equal bytes may be those of another call. It is then repeated, and the file is named.
         """
         entry = change.entry
         if not self._has_own_tasks or entry.size_bytes > _NEARBY_BYTES:
-            return digest_pieces(read_file(entry.path, offset, entry.size_bytes)) == digest_pieces(change.read())
-        content = b"".join(change.read())
-        with open(entry.path, "rb") as file:
-            start = file.seek(max(0, offset - _NEARBY_BYTES))
-            nearby = file.read(3 * _NEARBY_BYTES)
-        is_found = content in nearby[offset - start :]
-        if is_confirmed or not is_found:
-            return is_found
-        self.unconfirmed.add(entry.raw_path)
-        return (b"\n" + nearby).count(b"\n" + content) == 1 == nearby.count(content)
+            is_found = digest_pieces(read_file(entry.path, offset, entry.size_bytes)) == digest_pieces(change.read())
+        else:
+            with open(entry.path, "rb") as file:
+                file.seek(offset)
+                is_found = b"".join(change.read()) in file.read(entry.size_bytes + _NEARBY_BYTES)
+        if is_found and self._has_own_tasks and not is_confirmed:
+            self.unconfirmed.add(entry.raw_path)
+            return False
+        return is_found
 
     def _complete_interrupted(self) -> None:
         """Record the versions that the previous run was writing when it was killed."""

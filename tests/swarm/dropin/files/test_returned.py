@@ -1,6 +1,7 @@
 """The caller's checks of the files that a mock worker returns."""
 
 import contextlib
+import functools
 import hashlib
 import io
 import itertools
@@ -22,7 +23,7 @@ from swarm.content.manifest import Relayed
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
-from swarm.dropin.files.writing import KEPT_S, Conflict
+from swarm.dropin.files.writing import KEPT_S, Conflict, Transaction
 from swarm.dropin.lanes import returned_files
 from swarm.dropin.options import parse_options
 from swarm.dropin.resuming.history import History
@@ -160,7 +161,7 @@ def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
         pytest.param("other\ndone\n", True, False, False, id="behind another"),
         pytest.param("done\ndone\n", True, False, False, id="behind an equal one"),
         pytest.param("other\n", False, True, False, id="killed before"),
-        pytest.param("other\ndone\n", False, False, True, id="killed afterwards"),
+        pytest.param("other\ndone\n", False, True, True, id="killed before, with an equal one"),
         pytest.param("done\ndone\n", False, True, True, id="killed before, with equal ones"),
     ],
 )
@@ -177,6 +178,21 @@ def test_the_own_lane_cannot_hide_a_missing_append(project, lines, is_confirmed,
     resumed = History(SimpleNamespace(records=records, add=records.append, ended_ns=math.inf), 1, math.inf)
     with resumed.record_changes(0, changes) as needed:
         assert (bool(needed), bytes(path) in resumed.unconfirmed) == (is_repeated, is_named)
+
+
+def test_an_append_is_confirmed_before_the_other_changes_of_its_call_end(project):
+    path = project.data / "a.txt"
+    changes = list(read_archive(io.BytesIO(pack(path, b"done\n", Action.APPEND)), 1))
+    records = [Sent((OWN_PREFIX, 0), [])]
+    history = History(SimpleNamespace(records=[], add=records.append), 0, 0)
+    (project.data / "staged").write_text("done\n")
+    with history.record_changes(0, changes), Transaction(print, functools.partial(history.confirm_append, 0)) as one:
+        one.append(str(project.data / "staged"), str(path))
+    records.pop()
+
+    resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
+    with resumed.record_changes(0, changes) as needed:
+        assert (needed, resumed.unconfirmed) == ([], set())
 
 
 def test_versions_are_deleted_after_a_week(project):
