@@ -127,6 +127,7 @@ async def serve(
     ready: Callable[[Ready], None],
     stop: asyncio.Event,
     watch: Callable[[Fleet], Coroutine[Any, Any, None]] | None = None,
+    beside: Callable[[RootResources], contextlib.AbstractAsyncContextManager[None]] | None = None,
 ) -> None:
     """Run a root until ``stop`` is set.
 
@@ -135,6 +136,7 @@ async def serve(
         ready: Called once the API is accepting requests.
         stop: Set to request a shutdown.
         watch: Runs after ``ready`` until the shutdown begins, to observe the workers.
+        beside: Returns a context that lasts for as long as the root's resources, such as a further server.
 
     Raises:
         ConfigurationError: The settings are invalid, or a root restored from a backup has replaced this one.
@@ -152,6 +154,8 @@ async def serve(
         root = await stack.enter_async_context(open_root(settings, stop=stop))
         if root.peer is not None:
             await root.peer.ready()
+        if beside is not None:
+            await stack.enter_async_context(beside(root))
         runner = ApiRunner(
             root.app,
             access_log=None,

@@ -10,7 +10,7 @@ import asyncio
 import difflib
 import json
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
@@ -51,12 +51,12 @@ SEND_TIMEOUT_S: Final = 60.0
 SEND_PIECE_BYTES: Final = 256 * 1024
 
 
-def build_app(server: ApiServer) -> web.Application:
+def build_app(server: ApiServer, routes: Iterable[Route] = ROUTES) -> web.Application:
     """Build the application. The caller may add more routes, such as the IPFS RPC."""
     app = web.Application(middlewares=[_error_middleware])
     app.on_response_prepare.append(partial(_record_metrics, server.metrics))
     app.on_response_prepare.append(partial(_add_roots_header, server))
-    for route in ROUTES:
+    for route in routes:
         app.router.add_route(route.method, route.path, _make_endpoint(route, server))
     return app
 

@@ -40,6 +40,7 @@ class Dependencies:
         as_files: The distributions that have no wheel, and are sent with the code instead.
         pythons: The supported versions of Python that the project allows.
         compared: The releases that were compared with the installed ones, each with its warning, if any.
+        releases: The lock's entries, with their URLs.
     """
 
     lock: Lock
@@ -48,10 +49,17 @@ class Dependencies:
     pythons: tuple[str, ...]
     warnings: tuple[str, ...]
     compared: Mapping[Release, str | None] = attrs.field(factory=dict, eq=False)
+    releases: Sequence[Release] = attrs.field(default=(), eq=False)
 
     @property
     def names(self) -> frozenset[str]:
         return frozenset(package.name for package in self.lock.packages) | {one.name for one in self.as_files}
+
+
+#: The packages of a program whose workers use its own environment.
+IN_PLACE: Final = Dependencies(
+    lock=Lock(), source="the program's environment", as_files=(), pythons=PYTHONS, warnings=()
+)
 
 
 def collect_dependencies(
@@ -107,6 +115,7 @@ def _collect(
         pythons=_list_pythons(declared.requires_python),
         warnings=(*warnings, *filter(None, compared.values())),
         compared=compared,
+        releases=releases,
     )
 
 

@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -50,7 +51,12 @@ class Indexes:
         self._settings: Final = _read_uv_settings(directory)
         _add_pip_indexes(self._settings)
 
-    def run(self, arguments: Sequence[str]) -> str:
+    def list_urls(self) -> list[str]:
+        """Return the URLs of the indexes, which may have passwords."""
+        texts = [json.dumps(self._settings), *(value for name, value in os.environ.items() if name.startswith("UV_"))]
+        return re.findall(r'https?://[^\s"]+', " ".join(texts))
+
+    def run(self, arguments: Sequence[str], *, purpose: str = "lock the code's dependencies") -> str:
         """Run uv, and return its output.
 
         Raises:
@@ -66,7 +72,7 @@ class Indexes:
             )
         if done.returncode:
             error = NoSolution if done.returncode == _NO_SOLUTION else ConfigurationError
-            raise error(f"uv cannot lock the code's dependencies:\n{done.stderr.strip()}")
+            raise error(f"uv cannot {purpose}:\n{done.stderr.strip()}")
         return done.stdout
 
     def remember(self, key: object, kind: type[T], compute: Callable[[], T], is_final: Callable[[T], bool] = bool) -> T:

@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES
-from swarm.code.dependencies import Dependencies, collect_dependencies
+from swarm.code.dependencies import IN_PLACE, Dependencies, collect_dependencies
 from swarm.code.ignores import Ignores
 from swarm.code.selection import Selection
 from swarm.code.usage import list_referenced, list_required
@@ -67,6 +67,11 @@ class Project:
     imported: frozenset[Distribution]
     layout: Layout | None = None
 
+    @property
+    def is_in_place(self) -> bool:
+        """Whether its workers have the program's own directory and environment."""
+        return self.dependencies is IN_PLACE
+
     def add_layout(self, layout: Layout) -> Project:
         """Return a copy whose own modules keep their paths, unless the sandbox needs those."""
         code: dict[str, list[str]] = {os.path.abspath(entry): [] for entry in sys.path}  # this sets the order
@@ -82,7 +87,7 @@ class Project:
     def add_optional(self, distributions: Collection[Distribution]) -> Project:
         """Return a copy whose lock also has some packages, and those that its libraries have loaded."""
         optional = {*distributions, *list_referenced(list_required(self.imported).values())}
-        if not optional:
+        if not optional or self.is_in_place:
             return self
         dependencies = collect_dependencies(self.file, self.imported, optional, self.dependencies)
         return attrs.evolve(self, dependencies=dependencies)
@@ -111,11 +116,13 @@ def collect_project(
     included: Sequence[Path],
     script: Path | None = None,
     is_shared: Callable[[Path], bool] = lambda _: False,
+    *,
+    is_in_place: bool = False,
 ) -> Project:
     """Select the files and packages that some functions need.
 
     The first function's module declares the packages, unless there is a ``script``. That is not sent. See
-    ``Selection`` for ``is_shared``.
+    ``Selection`` for ``is_shared``. With ``is_in_place``, only the project's modules are selected.
 
     Raises:
         ConfigurationError: The code cannot be sent.
@@ -127,17 +134,18 @@ def collect_project(
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())
         file = script or next((own[one.module].file for one in locations[:1] if one.module in own), None)
-        dependencies = collect_dependencies(file, imported, ())
+        dependencies = IN_PLACE if is_in_place else collect_dependencies(file, imported, ())
         for distribution in dependencies.as_files:
             selection.add_distribution(distribution)
-        _select_installed(own.values(), selection)
+        if not is_in_place:
+            _select_installed(own.values(), selection)
     return Project(
         files=selection.files,
         contents={path: _read_file(file) for path, file in selection.files.items()},
         roots=(*([script.parent] if script else []), *_list_roots(own.values())),
         dependencies=dependencies,
         argv=tuple(sys.argv) if _reads_command_line(own.values(), locations) else (),
-        warnings=tuple(selection.list_warnings()),
+        warnings=() if is_in_place else tuple(selection.list_warnings()),
         modules=frozenset(own),
         file=file,
         imported=imported,

@@ -35,6 +35,8 @@ CODE_KIND: Final = KIND_PREFIX + "code"
 SENDER_LABEL_PREFIX: Final = "code-from:"
 #: A worker with this label runs sent code in a sandbox without the network, so a call there has no side effects.
 ISOLATED_LABEL: Final = "code-isolated"
+#: A worker has this label if its calls use the caller's own directory and environment.
+IN_PLACE_LABEL: Final = "sandbox:in-place"
 #: A worker with this label reads ``Call.parts`` and ``TaskBody.arguments``.
 PARTS_LABEL: Final = "argument-parts"
 #: How screens describe the senders that a worker without such labels accepts.

@@ -96,6 +96,8 @@ class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     is_partial: bool = False
     #: The CRC-32 of the first shared paths that calls have tried to read. A listed directory ends with a slash.
     read_files: Annotated[tuple[int, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
+    #: It has used the caller's own files. Only the workers of ``swarm python --on`` do that.
+    is_in_place: bool = False
 
 
 def stamp_variable(name: str, value: str | None) -> str:

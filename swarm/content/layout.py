@@ -53,6 +53,8 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     links: dict[str, str] = {}
     #: The directories of ``sys.path`` that have the program's modules, and the bundle's files that belong in each.
     code: dict[str, list[str]] = {}
+    #: All of ``sys.path``, for the user's own hosts.
+    search_path: tuple[str, ...] = ()
 
     def list_code_files(self) -> list[str]:
         return [os.path.join(root, name) for root, names in self.code.items() for name in names]

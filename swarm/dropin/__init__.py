@@ -10,6 +10,7 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``scheduler``, ``groups`` and ``sharing``: the waiting calls, their groups, and their division between lanes.
 - ``lanes``: this machine's processes, and the way of code, files, output and results to and from a job.
 - ``placement``: the choice of lanes.
+- ``hosts``: ``--on``, which starts workers through ``ssh`` or a scheduler.
 - ``pickles``: the search for the globals that calls use.
 - ``guest``: the code that runs only in a child process.
 - ``checking``: the comparison of a call's results on both lanes.

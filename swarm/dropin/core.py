@@ -28,7 +28,7 @@ from swarm.dropin.notices import NOTICES, explain_error
 from swarm.dropin.options import Options
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.dropin.placement import Placement, choose_placement, follow_earlier_run
+from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub
 from swarm.dropin.planning import Planner
 from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
 from swarm.dropin.replay import Replay
@@ -79,6 +79,8 @@ class Core:
         runs = open_runs(placement, is_resumed=options.resumes)
         if options.resumes and runs.has_calls:
             placement = follow_earlier_run(placement, is_own=runs.is_own)
+        if options.places and not LAUNCH.is_local:
+            open_hub(options)  # its hosts get ready meanwhile
         self.is_preparing = True
         self.starts_here = placement.starts_here
         self._recorder: Final = Recorder(runs, is_resumed=options.resumes)

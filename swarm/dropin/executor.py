@@ -39,7 +39,8 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
     ``trusted_only``, ``acceptance``, ``reward``, ``budget`` and ``settle``. It also takes ``env``, the names of
     environment variables to send, ``read``, the paths that calls may only read, ``files``, those that they may also
     write, ``resume``, which reuses the previous run's results, ``trust_results``, which unpickles results and uses
-    only trusted workers, and ``with_local``, which is True for ``--with-local`` and False for ``--no-local``.
+    only trusted workers, ``with_local``, which is True for ``--with-local`` and False for ``--no-local``, ``on``, the
+    hosts or commands on which to start workers, and ``grant``, what their sandboxes may use.
 
     Example:
         ::

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.dropin.files.rules import check_overlap, check_paths
+from swarm.dropin.hosts.places import Place, resolve_places
 from swarm.dropin.with_local import resolve_with_local
 from swarm.errors import ConfigurationError
 from swarm.jobs.job_options import JobOptions
@@ -34,6 +35,8 @@ class Options:
     resumes: bool = False
     read: tuple[str, ...] = ()
     with_local: bool | None = None
+    places: tuple[Place, ...] = ()
+    grants: tuple[str, ...] = ()
 
 
 def parse_options(**options: Any) -> Options:
@@ -57,6 +60,8 @@ def _parse(
     resume: bool = False,
     read: Iterable[str | os.PathLike[str]] | os.PathLike[str] = (),
     with_local: bool | None = None,
+    on: Iterable[str] | None = None,
+    grant: Iterable[str] = (),
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -73,4 +78,16 @@ def _parse(
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
     read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
     check_overlap(paths, read_only)
-    return Options(job, client, variables, trust_results, paths, resume, read_only, resolve_with_local(with_local))
+    needs_login = client is not None or bool(job.reward_wei or job.labels or job.is_spot_checked)
+    places = () if needs_login and on is None else resolve_places(on)
+    if places and needs_login:
+        raise ConfigurationError(
+            "--on starts workers of its own, so it cannot have a client, a reward, labels or spot checks"
+        )
+    grants = (grant,) if isinstance(grant, str) else tuple(grant)
+    if grants and not places:
+        raise ConfigurationError(
+            "--grant needs --on", hint="in a standing swarm, each worker's owner passes that option"
+        )
+    with_local = resolve_with_local(with_local, places)
+    return Options(job, client, variables, trust_results, paths, resume, read_only, with_local, places, grants)

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import enum
 import os
+import sys
+import threading
 from types import SimpleNamespace
 from typing import Final
 
 from swarm.api.login import has_login
+from swarm.dropin.hosts.client import HUBS, Hub, get_own_installation
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 
 __all__: list[str] = []
 
-#: What ``swarm python`` has decided. ``variables`` let a new interpreter of the local swarm find this package.
-LAUNCH: Final = SimpleNamespace(is_local=False, variables={})
+#: What ``swarm python`` has decided. ``variables`` let a new interpreter of the local swarm find this package,
+#: and a hub gets ``installation``.
+LAUNCH: Final = SimpleNamespace(is_local=False, variables={}, installation=None)
+_STARTING: Final = threading.Lock()
 
 
 class Placement(enum.Enum):
@@ -42,12 +47,22 @@ class Placement(enum.Enum):
 def choose_placement(options: Options) -> Placement:
     job = options.job
     needs_workers = bool(job.reward_wei or job.labels or job.is_spot_checked)
-    if options.client is None and (LAUNCH.is_local or not has_login(os.environ)):
+    if options.client is None and (LAUNCH.is_local or not (options.places or has_login(os.environ))):
         needs_job = needs_workers or job.name is not None or options.with_local is False
         return Placement.LOCAL_SWARM if needs_job else Placement.HERE
     if needs_workers or options.with_local is False:
         return Placement.WORKERS_ONLY
     return Placement.BOTH if options.with_local else Placement.WORKERS
+
+
+def open_hub(options: Options) -> Hub:
+    """Return the hub for a pool's places. It is started for the first such pool, and lasts as long as the program."""
+    key = (options.places, options.grants)
+    with _STARTING:
+        if key not in HUBS:
+            installation = LAUNCH.installation or get_own_installation()
+            HUBS[key] = Hub.start(*key, [sys.executable, *sys.orig_argv[1:]], installation)
+    return HUBS[key]
 
 
 def follow_earlier_run(placement: Placement, *, is_own: bool) -> Placement:

@@ -29,6 +29,7 @@ from swarm.functions.guest import (
     CODE_DIRECTORY,
     add_remedy,
     enter_bundle,
+    get_in_place,
     get_view,
     is_missing_from_lock,
     report_scratch_paths,
@@ -156,6 +157,8 @@ class _Runner:
         if self._guest is None or (request.is_initializer and not has_failed):
             return response
         report = self._guest.report(has_failed=has_failed, returned=response.files)
+        if get_in_place() is not None:
+            report = msgspec.structs.replace(report, is_in_place=True)
         if view := get_view():
             response = msgspec.structs.replace(response, changes_path=view.take_changes(), is_crowded=view.is_crowded)
         if self._guest.lacks_variable:
@@ -174,7 +177,7 @@ class _Runner:
         if setup.bundle_path is not None and self._guest is None:
             bundle = Path(os.fsdecode(setup.bundle_path))
             enter_bundle(bundle)
-            self._guest = Observer(bundle / CODE_DIRECTORY, get_view())
+            self._guest = Observer(bundle / CODE_DIRECTORY, get_view(), get_in_place())
             self._guest.install()
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}

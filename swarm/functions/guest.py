@@ -21,6 +21,7 @@ import swarm
 from swarm._compat.importer import MovedLoader
 from swarm.content.layout import read_layout
 from swarm.errors import ConfigurationError
+from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
 from swarm.functions.view import View
 
 __all__: list[str] = []
@@ -38,6 +39,7 @@ _STANDARD_MODULES: Final = {
 }
 
 _views: Final[list[View]] = []
+_in_place: Final[list[InPlace]] = []
 
 
 class _Pool(Executor):
@@ -64,11 +66,19 @@ def get_view() -> View | None:
     return _views[0] if _views else None
 
 
+def get_in_place() -> InPlace | None:
+    """Return this process's files, if they are the caller's own."""
+    return _in_place[0] if _in_place else None
+
+
 def enter_bundle(directory: Path) -> None:
     """Make this process look like the program that has sent a bundle."""
     os.chdir(directory / CODE_DIRECTORY)
     sys.path.insert(0, str(directory / CODE_DIRECTORY))
-    if layout := read_layout(directory):
+    layout = read_layout(directory)
+    if layout is not None and IN_PLACE_VARIABLE in os.environ:
+        _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))
+    elif layout is not None:
         _views.append(View(layout))
         sys.path[:0] = layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
@@ -101,7 +111,7 @@ def _move_across_layers(rename: Callable[..., None]) -> Any:
 
 def add_remedy(error: BaseException) -> None:
     """Add a note to an exception if it, or one of its causes, is typical of code that expects its own machine."""
-    if remedy := next(filter(None, map(_find_remedy, _iter_causes(error))), None):
+    if not _in_place and (remedy := next(filter(None, map(_find_remedy, _iter_causes(error))), None)):
         error.add_note(remedy)
 
 

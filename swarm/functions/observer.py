@@ -36,6 +36,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.functions.in_place import InPlace
 from swarm.functions.network import NetworkObserver, is_isolated
 from swarm.functions.view import View
 from swarm.functions.wrappers import (
@@ -84,26 +85,31 @@ class Observer:
     Args:
         code: The directory with the program's own modules.
         view: The process's files, if they have the caller's layout.
+        in_place: The same, if they are the caller's own.
     """
 
-    def __init__(self, code: Path, view: View | None = None) -> None:
+    def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
         from swarm.functions.programs import ProgramSearches  # every pool imports this module, even without workers
 
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
         self._copiers: Final[set[str]] = set()
         self._view: Final = view
-        self._own_files: Final = frozenset(() if view is None else view.layout.list_code_files())
+        self._in_place: Final = in_place
+        files = view or in_place
+        self._own_files: Final = frozenset(() if files is None else files.layout.list_code_files())
         self._code: Final = f"{code}/"
         self._bundle: Final = f"{code.parent}/"
         self._home: Final = os.path.expanduser("~")
-        self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else self._home)
+        #: A directory that only this process uses.
+        private = self._home if in_place is None else f"{code.parent}/home"
+        self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else private)
         self._seen: Final[set[tuple[Kind, str]]] = set()
         self._new: list[tuple[Kind, str]] = []
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
-        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else self._home}/.programs")
+        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else private}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -141,7 +147,7 @@ class Observer:
         ]
         if is_isolated():
             wrappers += self._network.install()
-        if self._view is not None:
+        if self._view is not None or self._in_place is not None:
             wrappers += self._install_for_drop_ins()
         replace_everywhere(wrappers)
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
@@ -262,6 +268,8 @@ class Observer:
 
     def _is_shared(self, path: str) -> bool:
         """Return whether the caller has shared a path. It has then named the files that stay behind."""
+        if self._in_place is not None:
+            return self._in_place.is_shared(path)
         return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
 
     def _shorten(self, path: str) -> str:
@@ -340,7 +348,7 @@ class Observer:
         if "r" in mode or isinstance(file, int) or len(self._written) >= _MAX_PER_DIRECTORY:
             return
         path = file if isinstance(file, str) else os.fsdecode(file)
-        if self._view is not None and (self._view.is_importing or self._is_shared(path)):
+        if not self._is_in_call() or self._is_shared(path):
             return
         if not path.startswith((f"{tempfile.tempdir}/", "/dev/", "/proc/")) and self._is_own(find_caller()):
             self._written.add(os.path.abspath(path))
@@ -432,7 +440,12 @@ class Observer:
     def _note_account(self, _key: object) -> None:
         """Note a lookup in the user or group database, which a sandbox lacks. ``tarfile`` does well without it."""
         frame = next(iter_frames())
-        if self._is_in_call() and get_package(frame) != "tarfile" and self._is_own(find_caller()):
+        if (
+            self._in_place is None
+            and self._is_in_call()
+            and get_package(frame) != "tarfile"
+            and self._is_own(find_caller())
+        ):
             self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
 
     def _note_finalizer(
@@ -471,7 +484,9 @@ class Observer:
 
     def _find_written(self) -> list[str]:
         """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
-        if self._view is None:
+        if self._in_place is not None:
+            paths = []
+        elif self._view is None:
             paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
         else:
             paths = self._view.report_unshared()
@@ -480,7 +495,7 @@ class Observer:
             self._written = set()
         if paths:
             paths = [path for path in paths if not self._shorten(path).startswith(TEMPORARY)]
-        if self._names_temporary_files and tempfile.tempdir:
+        if self._names_temporary_files and tempfile.tempdir and self._in_place is None:
             paths += self._find_new(tempfile.tempdir, (".", tempfile.gettempprefix()))
         return sorted(paths)
 

@@ -27,7 +27,10 @@ _INTERMEDIARIES: Final = frozenset(
 )
 #: These functions of theirs expect paths to be missing, or are observed as a whole.
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
-_OWN_MODULES: Final = (__name__, "swarm.functions.guest", "swarm.functions.observer", "swarm.dropin.guest.witness")
+_OWN_MODULES: Final = (
+    *(__name__, "swarm.functions.guest", "swarm.functions.in_place", "swarm.functions.observer"),
+    "swarm.dropin.guest.witness",
+)
 #: What ``inspect`` reads from a built-in function or from one that is written in Python.
 _ATTRIBUTES: Final = (
     *functools.WRAPPER_ASSIGNMENTS,

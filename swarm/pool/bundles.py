@@ -50,12 +50,21 @@ class Bundle:
         function: The function's name.
         project: What the code imports.
         upload: Uploads a directory as an input of the job.
+        before_upload: Gets each version's content.
 
     Attributes:
         ref: The version for new calls.
     """
 
-    def __init__(self, function: str, project: Project, upload: Callable[[Path], ContentRef], notices: Notices) -> None:
+    def __init__(
+        self,
+        function: str,
+        project: Project,
+        upload: Callable[[Path], ContentRef],
+        notices: Notices,
+        before_upload: Callable[[Project], None] = lambda _: None,
+    ) -> None:
+        self._before_upload: Final = before_upload
         self._function = function
         self.project: Final = project
         self._upload: Final = upload
@@ -185,12 +194,13 @@ class Bundle:
     def _send(self, project: Project) -> ContentRef:
         for warning in (*project.warnings, *project.dependencies.warnings):
             self._notices.add(warning)
+        self._before_upload(project)
         with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
             project.write(Path(directory))
             if self._renewals:
                 Path(directory, _RENEWALS_FILE).write_text(str(self._renewals))
             ref = self._upload(Path(directory))
-        if not self._packages and (project.files or project.dependencies.names):
+        if not self._packages and not project.is_in_place and (project.files or project.dependencies.names):
             self._notices.add(_describe(project, ref))
         self._current = project
         self._packages[ref] = project.dependencies.names

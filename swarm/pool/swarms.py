@@ -79,6 +79,7 @@ class SharedSwarm:
     is_drop_in = False
     #: The program runs the calls itself while they would wait.
     is_sharing = False
+    reports_waits = True
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
@@ -264,9 +265,8 @@ def open_session(
     resources.callback(has_heartbeat.wait, CANCEL_TIMEOUT_S)  # the first one tells the root when to delete the job
     has_router = swarm.route_class.is_offered and not swarm.is_drop_in
     router = Router(client, run.job, options, included) if has_router else None
-    watcher = Watcher(
-        client, run.job, options.labels, get_connections().shows_progress, reports_waits=not swarm.is_sharing
-    )
+    reports_waits = swarm.reports_waits and not swarm.is_sharing
+    watcher = Watcher(client, run.job, options.labels, get_connections().shows_progress, reports_waits=reports_waits)
     return Session(run, TaskBuilder(client, run.job, options), watcher, router)
 
 

@@ -51,10 +51,12 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_IPFS_TOKEN",
         "SWARM_KEY",
         "SWARM_KUBO",
+        "SWARM_ON",
         "SWARM_PROFILE",
         "SWARM_SEAWEEDFS",
         "SWARM_URL",
         "SWARM_VENV",
+        "SWARM_WITH_LOCAL",
     }
 )
 

@@ -59,7 +59,9 @@ async def open_executors(
             from swarm.worker.code.executor import CodeExecutor  # other workers need none of its imports
 
             directory = settings.data.expanduser().resolve() / CHILDREN_DIRECTORY
-            general[CODE_KIND] = CodeExecutor(children, sandbox, settings.code_senders, directory, environment)
+            general[CODE_KIND] = CodeExecutor(
+                children, sandbox, settings.code_senders, directory, environment, in_place=settings.in_place
+            )
             say(_describe_consent(settings, sandbox))
         plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
         executors = load_executors({**functions, **general, **(extra or {})}, plugins=plugins)

@@ -309,6 +309,9 @@ class WorkerSettings:
         parse=count(1, MAX_SLOTS),
         unit="all",
     )
+    in_place: Path | None = setting(
+        "file that describes the program in whose directory sent code runs", default=None, parse=directory, hidden=True
+    )
 
     def build_filter(self) -> TaskFilter | None:
         """Return the restrictions on tasks, or None if there are none.

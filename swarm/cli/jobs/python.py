@@ -38,6 +38,8 @@ def _add_options(function: Callable[..., None]) -> Callable[..., None]:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     examples=[
         ("run a script", "swarm python analysis.py --scale 10"),
+        ("also use two servers that you can reach with ssh", "swarm python --on lab1,lab2 analysis.py"),
+        ("use four Slurm jobs of eight cores", "swarm python --on '4*ssh login srun -c8' analysis.py"),
         ("let its calls read one directory and write another", "swarm python --read data --files results convert.py"),
         ("continue after a crash", "swarm python --resume analysis.py --scale 10"),
         ("run a module, and accept fitted models as results", "swarm python --trust-results -m lab.train"),

@@ -31,7 +31,14 @@ class Option(NamedTuple):
 
 
 OPTIONS: Final = {
-    "--local": Option("local", "Use only this machine, even if you are logged in."),
+    "--on": Option(
+        "on",
+        "Also use these hosts, through ssh, or the machine on which a command can start sh. Prefix N* for several "
+        "workers. Repeatable; the default is SWARM_ON.",
+        "HOSTS|COMMAND",
+        is_repeatable=True,
+    ),
+    "--local": Option("local", "Use only this machine, even with --on or a login."),
     "--with-local": Option(
         "with_local", "Run calls on this machine too, starting at once. Workers help when that saves time."
     ),
@@ -39,6 +46,12 @@ OPTIONS: Final = {
     "--read": Option("read", "Let calls only read this directory or file. Repeatable.", "PATH", is_repeatable=True),
     "--files": Option(
         "files", "Let calls read and write this directory or file. Repeatable.", "PATH", is_repeatable=True
+    ),
+    "--grant": Option(
+        "grant",
+        "With --on, let calls in a sandbox read a host's directory, or use its network or GPU. Repeatable.",
+        "DIR|network|gpu",
+        is_repeatable=True,
     ),
     "--resume": Option("resume", "Reuse the previous run's results, where code and data are unchanged."),
     "--dry-run": Option("dry_run", "List the code and files that would be sent. The program does not run."),

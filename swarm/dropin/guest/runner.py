@@ -37,7 +37,7 @@ from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
 from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.witness import get_witness
-from swarm.functions.guest import get_view
+from swarm.functions.guest import get_in_place, get_view
 from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []
@@ -69,8 +69,7 @@ class _Loader(LayerReader):
             return load_call()
         random_state = random.getstate()
         added = [rule for rule in warnings.filters if self.count and rule not in self._filters]
-        view = get_view()
-        with _hide_output(), contextlib.nullcontext() if view is None else view.discard_changes():
+        with _hide_output(), _protect_files():
             for layer in layers[self.count :]:
                 self.load_layer(layer)
             loaded = load_call()
@@ -82,6 +81,14 @@ class _Loader(LayerReader):
         if "logging" in self.settings:
             forward_logging(self.settings["logging"])
         return loaded
+
+
+def _protect_files() -> contextlib.AbstractContextManager[None]:
+    """Return a context in which imports leave the program's files as they are."""
+    if in_place := get_in_place():
+        return in_place.protect_files(lambda: start_method == "fork")
+    view = get_view()
+    return contextlib.nullcontext() if view is None else view.discard_changes()
 
 
 _process: Final = SimpleNamespace(loader=_Loader(-1))
@@ -157,7 +164,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         may_pickle: The caller unpickles results.
         limit_s: The time after which no further call starts, or None if the program has chosen the group.
         updates: The changes to the shared files since their snapshot.
-        witnessed: On the local swarm, the arguments of ``get_witness``, and the task's job and number.
+        witnessed: On the local swarm and in place, the arguments of ``get_witness``, and the task's job and number.
         reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
@@ -212,9 +219,13 @@ def _watch(
 ) -> Iterator[Callable[[int, object], contextlib.AbstractContextManager[None]]]:
     """Yield a function that takes a call's index and arguments, and returns a context that records its effects."""
     view = get_view()
-    if witnessed is not None:
+    in_place = get_in_place()
+    if witnessed is not None and view is None:
         journal, started_ns, is_resumed, job, number = witnessed
-        witness = get_witness(journal, started_ns, is_resumed)
+        if in_place is None:
+            witness = get_witness(journal, started_ns, is_resumed)
+        else:
+            witness = get_witness(in_place.records, started_ns, is_resumed, is_remote=True)
         with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
             yield witness.watch_call
     elif view is not None and view.layout.shared:

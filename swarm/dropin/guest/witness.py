@@ -26,6 +26,7 @@ from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.guest.bindings import FUNCTIONS, find_bindings, is_library
 from swarm.dropin.resuming.records import (
     ABSENT,
+    Begun,
     Identity,
     Observation,
     Opened,
@@ -72,13 +73,15 @@ class Witness:
         journal: The path of the journal.
         started_ns: The start of the run.
         is_resumed: Record everything, however long that takes.
+        is_remote: The calls run in place on another machine, whose worker relays their output.
 
     Attributes:
         has_appended: A call has opened a file for appending.
         is_recording: If false, recording took too long. Only appends are noted, and no further task can be reused.
     """
 
-    def __init__(self, journal: bytes, started_ns: int, is_resumed: bool = False) -> None:
+    def __init__(self, journal: bytes, started_ns: int, is_resumed: bool = False, *, is_remote: bool = False) -> None:
+        self._is_remote: Final = is_remote
         self.has_appended = False
         self.is_recording = True
         self._journal: Final = _JournalWriter(journal)
@@ -107,12 +110,17 @@ class Witness:
         self._named: list[str] = []
         self._restorers: Final[list[Callable[[], object]]] = []
         self._is_auditing = False
+        is_blind = is_remote and open is not _OPEN  # the worker's observer has replaced the functions since
         self._wrap_functions()
         self._wrap_methods()
+        if is_blind:
+            self._start_auditing()
 
     def start_task(self, task: TaskKey) -> None:
         self._task = task
         self._forget_events()
+        if self._is_remote:
+            self._journal.append(Begun(task))
 
     def end_task(self, values: bytes | None = None) -> None:
         """Save the task's record, and the pickle of its values unless the disk is too full for that."""
@@ -232,7 +240,7 @@ class Witness:
         self._restorers.append(functools.partial(setattr, variables, "__getitem__", variables.__getitem__))
         watch_method(variables, "__getitem__", self._on_variable)
         watch_method(subprocess.Popen, "__init__", self._on_command)
-        for name in ("stdout", "stderr"):
+        for name in () if self._is_remote else ("stdout", "stderr"):
             with contextlib.suppress(AttributeError):
                 stream = getattr(sys, name)
                 write = stream.write
@@ -451,7 +459,7 @@ class _JournalWriter:
                 return True
         return False
 
-    def append(self, *records: Record) -> bool:
+    def append(self, *records: Record | Begun) -> bool:
         try:
             if not self._is_open():
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
@@ -470,8 +478,8 @@ class _JournalWriter:
 
 
 @functools.cache
-def get_witness(journal: bytes, started_ns: int, is_resumed: bool) -> Witness:
-    return Witness(journal, started_ns, is_resumed)
+def get_witness(journal: bytes, started_ns: int, is_resumed: bool, *, is_remote: bool = False) -> Witness:
+    return Witness(journal, started_ns, is_resumed, is_remote=is_remote)
 
 
 def run_witnessed(witness: tuple[bytes, int, bool], initializer: Callable[..., object], *args: object) -> None:

@@ -147,7 +147,7 @@ class EarlierResults:
             return None
         if name := self._recorder.find_replaced_input(attempt, outcomes.list_reads()):
             return f"{name} has changed"
-        if self._is_local and not runs.local_tasks.is_complete(attempt.task):
+        if (self._is_local or outcomes.is_in_place) and not runs.local_tasks.is_complete(attempt.task):
             return runs.local_tasks.explain_gap(attempt.task)
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)

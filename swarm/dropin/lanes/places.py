@@ -94,12 +94,14 @@ class OtherMachines(SharedSwarm):
         gaps: None if calls cannot move to the own lane.
         is_sharing: The own lane runs calls too.
         are_isolated: All suitable workers isolate their calls.
+        is_in_place: Only workers that use the program's own files and environment get its tasks.
         lacks_python: The workers have found out that they cannot download this version of Python.
     """
 
     __module__ = _RELEASED_MODULE
     is_fork = False
-    witness = None
+    is_in_place = False
+    witness: tuple[bytes, int, bool] | None = None
     size = 0
     round_trip_s = math.inf
     lacks_python = False
@@ -128,7 +130,7 @@ class OtherMachines(SharedSwarm):
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self.hash_seed: Final = pool.recorder.runs.hash_seed
         self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
-        self._labels: Final = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
+        self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.
@@ -315,12 +317,13 @@ class OtherMachines(SharedSwarm):
         """Return a function's route. It has a new bundle if the pickles need further modules."""
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
-            project = _collect(sorted(self._modules | new), self.layout)
+            project = self._collect(sorted(self._modules | new))
             if self._imitates_fork:
                 project = restore_imported(project)
             self._words = None
-            self._code = project, Bundle(name, project, functools.partial(run.client.upload_input, run.job), NOTICES)
-        for module in sorted(new & state.own_modules):
+            upload = functools.partial(run.client.upload_input, run.job)
+            self._code = project, Bundle(name, project, upload, NOTICES, self._prepare_upload)
+        for module in () if self.is_in_place else sorted(new & state.own_modules):
             if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
                 raise NeedsThisMachine(f"a module that is not sent ({module})")
         self._modules.update(new)
@@ -351,6 +354,16 @@ class OtherMachines(SharedSwarm):
             gaps=self.gaps,
         )
 
+    def keep_in_place(self) -> bool:
+        """Give up the workers that would need files or packages, and return whether that has left any others."""
+        return False
+
+    def _collect(self, modules: Sequence[str]) -> Project:
+        return _collect(modules, self.layout, is_in_place=self.is_in_place)
+
+    def _prepare_upload(self, project: Project) -> None:
+        """Do nothing, because these workers have their own indexes."""
+
     def list_sent_code(self) -> Iterable[Path]:
         """Return the bundle's files, any of which a call could import. The main module may be in a package."""
         files = set() if self._code is None else set(self._code[0].files.values())
@@ -379,6 +392,7 @@ class ThisMachine(LocalSwarm):
     is_drop_in = True
     stragglers = None
     gaps = None
+    is_in_place = False
     lacks_python = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
@@ -407,6 +421,9 @@ class ThisMachine(LocalSwarm):
     def stop_processes(self, *, is_graceful: bool) -> None:
         if self._starter is not None:  # the standard pools also terminate their processes without an exception
             self._starter.close(Ending.EXIT if is_graceful else Ending.KILL)
+
+    def keep_in_place(self) -> bool:
+        return False
 
     def check(self, data: bytes, subject: str) -> None:
         """Accept any pickle, because none leaves this machine."""
@@ -454,17 +471,25 @@ def _has_module(project: Project, name: str) -> bool:
     for module in resolve_import(name):
         if module.distribution is None and module.name not in project.modules:
             return False
-        if module.distribution is not None and module.distribution.name not in project.dependencies.names:
+        if (
+            module.distribution
+            and not project.is_in_place
+            and module.distribution.name not in project.dependencies.names
+        ):
             return False
     return True
 
 
-def _collect(modules: Sequence[str], layout: Layout) -> Project:
+def _collect(modules: Sequence[str], layout: Layout, *, is_in_place: bool) -> Project:
     script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
     locations = [Location(name, "") for name in modules]
     try:
         project = collect_project(
-            locations, (), script if script.is_file() else None, functools.partial(is_shared, layout)
+            locations,
+            (),
+            script if script.is_file() else None,
+            functools.partial(is_shared, layout),
+            is_in_place=is_in_place,
         )
     except OSError as exc:
         raise ConfigurationError(f"the code cannot be read: {exc}") from exc

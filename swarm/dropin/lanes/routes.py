@@ -163,6 +163,12 @@ class Outcomes:
             self._report(value)
         return is_success, value
 
+    @property
+    def is_in_place(self) -> bool:
+        """Whether the calls have used the program's own files."""
+        report = read_environment(self.result)
+        return report is not None and report.is_in_place
+
     def list_reads(self) -> tuple[int, ...]:
         """Return ``EnvironmentReport.read_files``."""
         outcomes = () if self.result.manifest is None else self.result.manifest.outcomes

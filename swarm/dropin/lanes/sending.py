@@ -23,6 +23,7 @@ from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
 from swarm.dropin.lanes.imitation import Imitation
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.lanes.names import name_program
+from swarm.dropin.lanes.own_hosts import OwnHosts
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.shipment import Shipment
@@ -58,12 +59,11 @@ class Sender:
 
     def __init__(self, pool: PoolSettings, program: Globals) -> None:
         self.is_refused = False
-        is_local = pool.placement is Placement.LOCAL_SWARM
-        self.place: Final = (ThisMachine if is_local else OtherMachines)(pool, program.environment)
+        self.place: Final = _choose_place(pool)(pool, program.environment)
         self._pool: Final = pool
         #: The own lane has had the calls for a while, and has given them their keys.
         self._is_late: Final = pool.placement is Placement.BOTH
-        self._tracker: Final = Tracker(pool.layout) if pool.layout.shared else None
+        self._tracker = Tracker(pool.layout) if pool.layout.shared else None
         self._definition: Final = attrs.evolve(
             define_plain(runner.run), is_deterministic=pool.options.job.is_spot_checked
         )
@@ -136,7 +136,14 @@ class Sender:
             self._send_state(name)  # the bundle's notices cover the shared files that it has
             self._fingerprint = self._define(name)
             self._measure = measure
-        self._send_files(map_key, arguments)
+        try:
+            self._send_files(map_key, arguments)
+        except ConfigurationError:
+            if not (self.place.is_in_place or self.place.keep_in_place()):
+                raise
+            self._tracker = None  # calls that run in place need no list of the files
+            self._files = shared_files.Version()
+            self._shipments.clear()
         if name not in self._shipments:
             self._shipments[name] = self._create_shipment(name, tuple(sorted(self._state.own_modules)))
         return self._shipments[name]
@@ -181,7 +188,9 @@ class Sender:
                 changed = self._tracker.find_changes(map_key, arguments)
             if not self._is_late:
                 self._pool.recorder.observe_files(self._tracker, changed)
-            version = shared_files.Version() if self._file_sender is None else self._file_sender.send(changed)
+            version = shared_files.Version()
+            if self._file_sender is not None and not self.place.is_in_place:
+                version = self._file_sender.send(changed)
         if version != self._files:
             self._files = version
             self._shipments.clear()
@@ -292,6 +301,12 @@ class Sender:
         part.upload = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="pickle")
         if not keeps_copy or (not self._is_late and self._copies.add(part)):
             part.data = None
+
+
+def _choose_place(pool: PoolSettings) -> type[OtherMachines | ThisMachine]:
+    if pool.placement is Placement.LOCAL_SWARM:
+        return ThisMachine
+    return OwnHosts if pool.options.places else OtherMachines
 
 
 def _open_session(place: OtherMachines | ThisMachine, resources: contextlib.ExitStack) -> Session:

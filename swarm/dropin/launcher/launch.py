@@ -15,6 +15,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
 from swarm.api.login import has_login, uses_saved_login
+from swarm.dropin.hosts.client import Hub, get_own_installation
+from swarm.dropin.hosts.places import ON_VARIABLE, Place, resolve_places
 from swarm.dropin.launcher.interpreters import find_python, find_runtime
 from swarm.dropin.with_local import WITH_LOCAL_VARIABLE, resolve_with_local
 
@@ -31,33 +33,43 @@ def launch_program(
     started_at = time.monotonic()
     if is_local:
         os.environ.pop(WITH_LOCAL_VARIABLE, None)
-    budget_wei = _check_values(options)
-    options = {**options, **_check_paths(options), "with_local": resolve_with_local(options["with_local"])}
+        os.environ.pop(ON_VARIABLE, None)
+        options = {**options, "on": (), "grant": ()}
+    else:
+        options = {"grant": (), **options, "on": options.get("on") or None}  # None leaves it to the variable
+    budget_wei, places = _check_values(options)
+    options = {**options, **_check_paths(options)}
+    if not places:
+        options["with_local"] = resolve_with_local(options["with_local"])
     python = find_python()
     python_path = os.environ.get("PYTHONPATH", "")
     launch: dict[str, Any] = {"runtime": find_runtime(python), "python_path": python_path, "options": options}
     launch["started_at"] = started_at
     launch["is_local"] = is_local
-    has_root = not is_local and has_login(os.environ)
+    launch["installation"] = get_own_installation()
+    has_root = not is_local and bool(places or has_login(os.environ))
     launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}
     variables = dict(os.environ, PYTHONPATH=os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path))))
     if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
         variables["PYTHONHASHSEED"] = str(_choose_hash_seed(arguments, is_resumed=options["resume"]))
     if not is_dry_run:
-        is_dormant = not has_root or bool(options["with_local"])
+        if places:
+            launch["hub"] = Hub.start(places, options["grant"], [python, *arguments], launch["installation"]).directory
+        is_dormant = not has_root or bool(resolve_with_local(options["with_local"], places))
         launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)
     os.execve(python, [python, *arguments], variables)  # noqa: S606 -- the user's own command
 
 
-def _check_values(options: Mapping[str, Any]) -> int | None:
-    """Check the options that have values other than paths, and return the budget."""
-    if all(value in (None, True, False, ()) for name, value in options.items() if name not in ("files", "read")):
-        return None
+def _check_values(options: Mapping[str, Any]) -> tuple[int | None, tuple[Place, ...]]:
+    """Check the options that have values other than paths, and return the budget and the places."""
+    if all(value in (None, True, False, ()) for name, value in options.items() if name not in ("files", "read", "on")):
+        return None, resolve_places(options["on"])
 
     from swarm.dropin.options import parse_options
 
-    return parse_options(**options).job.budget_wei
+    parsed = parse_options(**options)
+    return parsed.job.budget_wei, parsed.places
 
 
 def _check_paths(options: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:

@@ -19,6 +19,8 @@ from typing import Any, Final, cast
 
 from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.layers import is_child
+from swarm.dropin.hosts.client import HUBS, Hub, Installation
+from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.lanes.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
@@ -50,7 +52,10 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
         load("swarm.dropin.launcher.dry_run").list_and_exit(launch["options"])
     LAUNCH.is_local = launch["is_local"]
     LAUNCH.variables.update(variables, SWARM_LAUNCH_CHILD="1")
+    LAUNCH.installation = Installation(*launch["installation"])
     DEFAULTS.update(launch["options"])
+    if "hub" in launch:
+        HUBS[resolve_places(DEFAULTS["on"]), tuple(DEFAULTS["grant"])] = Hub(launch["hub"])
     BROKER.append(functools.partial(_open_broker, launch["address"]))
     _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
     _replace_class(multiprocessing.pool.Pool, Pool)
@@ -83,6 +88,7 @@ def _finish(started_at: float, *, has_file: bool) -> None:
         summary = "Nothing ran on workers, because the program used no pool of processes."
     elif os.isatty(_STDERR) and os.environ.get("TERM") != "dumb":
         summary = describe_run(OWN_WORK, WORK, totals, POOLS, elapsed_s, is_resumed=DEFAULTS["resume"])
+        summary = "\n".join(filter(None, [summary, *(hub.describe_losses() for hub in HUBS.values())])) or None
     if summary is not None:
         with contextlib.suppress(OSError):
             os.write(_STDERR, f"{summary}\n".encode())

@@ -23,7 +23,7 @@ RUN_SHIFT: Final = 40
 #: The authors of changes, other than calls.
 OUTSIDE: Final = -1
 PROGRAM: Final = -2
-_LENGTH_BYTES: Final = 4
+LENGTH_BYTES: Final = 4
 #: A larger file is recognized only by its times.
 _MAX_DIGESTED_BYTES: Final = 256_000_000
 
@@ -127,6 +127,12 @@ class Changed(_Record, frozen=True):
     events: list[Event]
 
 
+class Begun(_Record, frozen=True):
+    """The start of a task on a host that runs it in place. Only the hub reads this, so no journal has it."""
+
+    task: TaskKey
+
+
 class Opened(_Record, frozen=True):
     """A file that a local task is about to write."""
 
@@ -164,12 +170,12 @@ Record = Started | Defined | Sent | Delivered | Changed | Opened | Witnessed | R
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 
-def append_record(descriptor: int, *records: Record) -> None:
+def append_record(descriptor: int, *records: Record | Begun) -> None:
     """Append records in one write, because several processes share the file."""
     pieces: list[bytes] = []
     for record in records:
         encoded = msgspec.msgpack.encode(record)
-        pieces += (len(encoded).to_bytes(_LENGTH_BYTES), encoded)
+        pieces += (len(encoded).to_bytes(LENGTH_BYTES), encoded)
     data = b"".join(pieces)
     if os.write(descriptor, data) < len(data):
         raise OSError("the disk is full")
@@ -181,7 +187,7 @@ def read_records(file: BinaryIO) -> Iterator[Record]:
     while True:
         start = file.tell()
         try:
-            yield _RECORDS.decode(file.read(min(end, int.from_bytes(file.read(_LENGTH_BYTES)))))
+            yield _RECORDS.decode(file.read(min(end, int.from_bytes(file.read(LENGTH_BYTES)))))
         except msgspec.DecodeError:
             file.seek(start)
             return

@@ -15,9 +15,9 @@ import trio
 from cachetools import LRUCache
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
-from swarm.content.calls import ISOLATED_LABEL, Call, SentCode
+from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
-from swarm.content.layout import LAYOUT_LABEL, read_layout
+from swarm.content.layout import LAYOUT_LABEL, Layout, read_layout
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.transcripts import NewOutput
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
@@ -33,6 +33,7 @@ from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
+from swarm.worker.code.in_place import InPlaceProcess, read_program
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
@@ -60,6 +61,7 @@ class CodeExecutor(FunctionExecutor):
         senders: The requesters whose code the owner accepts, or none for all that the operator allows.
         directory: The parent of the children's directories.
         variables: The owner's environment variables.
+        in_place: The file of ``--in-place``.
     """
 
     def __init__(
@@ -69,9 +71,15 @@ class CodeExecutor(FunctionExecutor):
         senders: Collection[str],
         directory: Path,
         variables: Mapping[str, str],
+        *,
+        in_place: Path | None = None,
     ) -> None:
         super().__init__(UNKNOWN_VERSION, children)
-        labels = tuple(PYTHON_LABEL_PREFIX + version for version in list_versions(variables))
+        self._program: Final = None if in_place is None else read_program(in_place)
+        versions = list_versions(variables) if in_place is None else [OWN_PYTHON]
+        labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
+        if in_place is not None:
+            labels += (LAYOUT_LABEL, IN_PLACE_LABEL)
         if sandbox is not None:
             labels += (LAYOUT_LABEL,)
         if sandbox is not None and NETWORK not in sandbox.grants:
@@ -134,7 +142,7 @@ class CodeExecutor(FunctionExecutor):
             raise TaskFailed(Reason.WORKER_DECLINED, "this copy of a call is for a faster worker", retryable=True)
         if any(one.code is None or one.local is not None for one in filter(None, (call, call.initializer))):
             raise TaskFailed(Reason.BAD_SPEC, f"a task of kind {task.kind} must have code")
-        if _get_code(call).snapshot is not None and self._sandbox is None:
+        if _get_code(call).snapshot is not None and LAYOUT_LABEL not in self.family.labels:
             raise TaskFailed(Reason.WORKER_DECLINED, "shared files need a worker with a sandbox", retryable=True)
         if call.resources and call.resources.gpus and self._sandbox and GPU not in self._sandbox.grants:
             raise TaskFailed(Reason.WORKER_DECLINED, "this worker grants sent code no GPU", retryable=True)
@@ -142,6 +150,10 @@ class CodeExecutor(FunctionExecutor):
     async def _list_needs(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Needs:
         code = _get_code(call)
         self._preparations.unstarted.pop(task.id, None)
+        if self._program is not None:
+            owner = f"{task.job} {code.bundle.cid}"
+            start = partial(self._start_child, call, None, None, tools)
+            return Needs(function=call.function, resources=call.resources, owner=owner, start_guest=start)
         snapshot = None
         if code.snapshot is not None:
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
@@ -201,7 +213,12 @@ class CodeExecutor(FunctionExecutor):
         return environment
 
     async def _start_child(
-        self, call: Call, environment: Environment, snapshot: Path | None, tools: Tools, variables: Mapping[str, str]
+        self,
+        call: Call,
+        environment: Environment | None,
+        snapshot: Path | None,
+        tools: Tools,
+        variables: Mapping[str, str],
     ) -> ChildProcess:
         owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
         if (seed := _get_code(call).hash_seed) is not None:
@@ -211,19 +228,13 @@ class CodeExecutor(FunctionExecutor):
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             layout = await trio.to_thread.run_sync(read_layout, tree)
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
-        arguments = (directory, environment, {**owners, **variables}, RelayCapture() if call.relays_output else None)
+        capture = RelayCapture() if call.relays_output else None
         try:
-            if self._sandbox is None:
-                child = GuestProcess(*arguments)
-            else:
-                layers = None
-                if layout is not None:
-                    layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
-                child = SandboxedProcess(self._sandbox, *arguments, layers=layers)
+            child = await self._create_child(directory, layout, environment, snapshot, {**owners, **variables}, capture)
         except BaseException:
             delete_tree(directory)
             raise
-        child.held.update(filter(None, (environment.path, tree, snapshot)))
+        child.held.update(filter(None, (environment and environment.path, tree, snapshot)))
         self._children.watch.add(child)
         try:
             await child.start()
@@ -235,6 +246,24 @@ class CodeExecutor(FunctionExecutor):
                 raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=True) from None
             raise
         return child
+
+    async def _create_child(  # noqa: PLR0917 -- it is a part of _start_child
+        self,
+        directory: Path,
+        layout: Layout | None,
+        environment: Environment | None,
+        snapshot: Path | None,
+        variables: Mapping[str, str],
+        capture: RelayCapture | None,
+    ) -> GuestProcess:
+        if self._program is not None and layout is not None:
+            return InPlaceProcess(self._program, layout, directory, variables, capture)
+        if environment is None:
+            raise TaskFailed(Reason.SETUP_FAILED, "calls cannot run in place in a directory that workers reserve")
+        if self._sandbox is None:
+            return GuestProcess(directory, environment, variables, capture)
+        layers = None if layout is None else await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
+        return SandboxedProcess(self._sandbox, directory, environment, variables, capture, layers=layers)
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs

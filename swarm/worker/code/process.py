@@ -83,32 +83,32 @@ class GuestProcess(ChildProcess):
     max_import_s = MAX_IMPORT_S
 
     def __init__(
-        self, directory: Path, environment: Environment, variables: Mapping[str, str], capture: RelayCapture | None
+        self,
+        directory: Path,
+        environment: Environment | None,
+        variables: Mapping[str, str],
+        capture: RelayCapture | None,
     ) -> None:
         self.capture: Final = capture
         self._own_directory: Final = directory
         #: The source of each linked input, by the name of its directory.
         self._inputs: dict[str, bytes] = {}
         self._linking: Final = trio.Lock()
-        self._files, interpreter, scratch = self._lay_out(environment)
-        variables = {
-            **list_loader_variables(),
-            **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
-            "PATH": f"{os.path.dirname(interpreter.command[-1])}:/usr/local/bin:/usr/bin:/bin",
-            "LANG": "C.UTF-8",
-            "USER": "swarm",
-            **variables,
-        }
+        self._files, interpreter, own_variables = self._lay_out(environment)
         self.output: Final = Output(None)
-        super().__init__(partial(launch_own, variables, interpreter=interpreter), output=capture or self.output)
+        super().__init__(
+            partial(launch_own, {**own_variables, **variables}, interpreter=interpreter), output=capture or self.output
+        )
 
-    def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
-        """Return the child's view of its directory, its interpreter, and its scratch directory."""
+    def _lay_out(self, environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
+        """Return the child's view of its directory, its interpreter, and its variables."""
+        assert environment is not None  # noqa: S101 -- only a child that runs in place has none
         scratch = self._own_directory / "scratch"
         for name in OWN_DIRECTORIES.values():
             (scratch / name).mkdir(parents=True)
         path = None if environment.runtime is None else (str(environment.runtime),)
-        return self._own_directory, Interpreter((str(environment.path / "bin" / "python"),), path), scratch
+        python = environment.path / "bin" / "python"
+        return self._own_directory, Interpreter((str(python),), path), _list_variables(python, scratch)
 
     async def start(self) -> None:
         """Wait until the child is ready for its code, or raise ``ChildDied``."""
@@ -189,11 +189,13 @@ class SandboxedProcess(GuestProcess):
         self._python: psutil.Process | None = None
         super().__init__(directory, environment, variables, capture)
 
-    def _lay_out(self, environment: Environment) -> tuple[PurePath, Interpreter, PurePath]:
+    def _lay_out(self, environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
+        assert environment is not None  # noqa: S101 -- only a child that runs in place has none
         runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())
         mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
         command = self._sandbox.build_command(environment.python, runtime, mounts, self._layers)
-        return FILES, Interpreter((*command, str(ENVIRONMENT / "bin" / "python")), (str(RUNTIME),)), SCRATCH[0]
+        python = ENVIRONMENT / "bin" / "python"
+        return FILES, Interpreter((*command, str(python)), (str(RUNTIME),)), _list_variables(python, SCRATCH[0])
 
     async def start(self) -> None:
         await super().start()
@@ -303,6 +305,16 @@ class SandboxedProcess(GuestProcess):
         super()._clean_up(is_graceful)
         if self._exit_code is not None and self._exit_code - SIGNAL_BASE in signal.valid_signals():
             self._exit_code = SIGNAL_BASE - self._exit_code
+
+
+def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
+    return {
+        **list_loader_variables(),
+        **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
+        "PATH": f"{python.parent}:/usr/local/bin:/usr/bin:/bin",
+        "LANG": "C.UTF-8",
+        "USER": "swarm",
+    }
 
 
 def _count_threads(process: str) -> int:

@@ -1,0 +1,150 @@
+"""What a private root does for its hub. Hosts get a server of their own, which has only the routes that they need."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Final
+
+from aiohttp import web
+
+from rendezvous import root
+from rendezvous.api.app import build_app
+from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.http.request import Route
+from rendezvous.api.routes import ROUTES
+from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
+from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.code_senders import AllowCode
+from rendezvous.ledger.jobs.open_jobs import CloseJob
+from rendezvous.ledger.models.admin_ops import RevokeLeases
+from rendezvous.ledger.models.ops import Cancel
+from rendezvous.ledger.reader import LedgerReader
+from rendezvous.settings import RootSettings
+from rendezvous.wiring import OPERATOR, is_worker, new_trusted_invite
+from swarm.dropin.hosts.agent import ROOT_URL
+from swarm.dropin.hosts.hub import Hub
+from swarm.model import JobId, Role
+from swarm.net.bind import Bind
+from swarm.process.logs import configure
+from swarm.protocol.identity import is_locked
+from swarm.protocol.signing import JoinLink, format_join_link
+
+__all__: list[str] = []
+
+#: Beside those for workers alone, a worker needs these routes.
+_COMMON_PATHS: Final = ("/settings", "/v1/enrolments", "/v1/uploads/{id}")
+#: With these, a worker could make the root contact an address of its choice.
+_OUTGOING_PATHS: Final = ("/v1/peer", "/v1/robots", "/v1/tasks/{id}/session")
+#: A worker's first start may compile all of its modules on a slow disk.
+_INVITE_S: Final = 3600.0
+_CHECK_INTERVAL_S: Final = 0.5
+_UNLOCK_INTERVAL_S: Final = 0.05
+#: A program's unfinished jobs are among its latest.
+_RECENT_JOBS: Final = 100
+
+
+class HostsApi:
+    """The root's side of ``swarm.dropin.hosts.hub.Root``."""
+
+    def __init__(self, resources: root.RootResources) -> None:
+        self.login: Final = {"url": resources.settings.local_url, "key": str(resources.directory.operator_key())}
+        self._server: Final = resources.server
+        self._key_id: Final = resources.charter.key_id
+
+    async def invite(self) -> str:
+        secret, operation = new_trusted_invite(expires_in_s=_INVITE_S)
+        await self._server.ledger.call(operation)
+        return format_join_link(JoinLink(url=ROOT_URL, invite=secret, key_id=self._key_id))
+
+    def count_processes(self, label: str) -> int:
+        worker = self._find(label)
+        if worker is None or not self._server.fleet.is_live(worker) or worker.facts.resources is None:
+            return 0
+        return worker.facts.resources.cores
+
+    async def remove_worker(self, label: str) -> int:
+        worker = self._find(label)
+        if worker is None:
+            return 0
+        self._server.fleet.remove(worker.ref)
+        leases = await self._server.ledger.read(lambda reader: reader.leases_of(worker.ref))
+        if tasks := tuple(lease.task for lease in leases):
+            await self._server.ledger.call(RevokeLeases(tasks=tasks, who=OPERATOR, why="its host was lost"))
+        self._server.waker.wake_all()
+        return worker.stats.tasks_done
+
+    async def wait_for_work(self) -> None:
+        while not await self._server.ledger.read(_list_unfinished):  # noqa: ASYNC110 -- a loss is rare
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+
+    async def prepare(self) -> None:
+        """Let the program send code, and cancel the calls that a killed program has left."""
+        ledger = self._server.ledger
+        await ledger.call(AllowCode(owner=OPERATOR, who=OPERATOR))
+        for job in await ledger.read(_list_unfinished):
+            await ledger.call(CloseJob(job=job, owner=None))
+            await ledger.call(Cancel(owner=None, who=OPERATOR, job=job))
+        for worker in self._server.fleet.all():
+            self._server.fleet.remove(worker.ref)
+
+    def _find(self, label: str) -> Worker | None:
+        return next((worker for worker in self._server.fleet.all() if label in worker.facts.labels), None)
+
+
+async def serve_hub(
+    data: Path, socket: str, hub: Hub, *, on_ready: Callable[[HostsApi], None], stop: asyncio.Event
+) -> None:
+    """Run a root until ``stop`` is set. Its hosts reach it through a Unix socket."""
+    started: list[HostsApi] = []
+
+    @contextlib.asynccontextmanager
+    async def serve_hosts(resources: root.RootResources) -> AsyncIterator[None]:
+        api = HostsApi(resources)
+        await api.prepare()
+        started.append(api)
+        runner = ApiRunner(_build_app(resources, hub), access_log=None, shutdown_timeout=root.SHUTDOWN_TIMEOUT_S)
+        await runner.setup()
+        try:
+            await web.UnixSite(runner, socket).start()
+            yield
+        finally:
+            await runner.cleanup()
+
+    configure(level="error")
+    while is_locked(data):  # noqa: ASYNC110 -- the previous program's root is still stopping
+        await asyncio.sleep(_UNLOCK_INTERVAL_S)
+    settings = RootSettings(
+        data=data, bind=Bind(host="127.0.0.1", port=0), public_url=ROOT_URL, p2p=False, newcomer_budget=0
+    )
+    await root.serve(settings, ready=lambda _: on_ready(started[0]), stop=stop, beside=serve_hosts)
+
+
+def is_for_hosts(route: Route) -> bool:
+    is_for_workers = route.roles == {Role.WORKER} or route.path in _COMMON_PATHS
+    return is_for_workers and not route.path.startswith(_OUTGOING_PATHS)
+
+
+def _build_app(resources: root.RootResources, hub: Hub) -> web.Application:
+    async def list_wheels(request: web.Request) -> web.StreamResponse:
+        if wheels := hub.list_wheels(request.match_info["name"]):
+            return web.json_response(wheels)
+        raise web.HTTPNotFound
+
+    async def send_wheel(request: web.Request) -> web.StreamResponse:
+        if path := await hub.fetch_wheel(request.match_info["sha256"]):
+            return web.FileResponse(path)
+        raise web.HTTPNotFound
+
+    server = resources.server
+    app = build_app(server, filter(is_for_hosts, ROUTES))
+    add_ipfs_routes(app, server.store, authenticate=is_worker(server.keys))
+    app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
+    app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)
+    return app
+
+
+def _list_unfinished(reader: LedgerReader) -> list[JobId]:
+    return [job.id for job in reader.jobs(limit=_RECENT_JOBS).items if not job.done]

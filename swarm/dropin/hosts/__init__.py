@@ -1,0 +1,27 @@
+"""``swarm python --on``, which starts workers on any machine where the user can start a shell.
+
+Each program has a *hub*: a process with a private root, and one connection for each place. A connection runs the
+place's command, prepares the host through its shell, and then starts an *agent* there. The agent runs an ordinary
+worker, and carries that worker's traffic over the command's input and output, which is the *link*.
+
+In the program:
+
+- ``places``: the values of ``--on``.
+- ``client``: the start of the hub, and the requests to it.
+
+In the hub, which ``rendezvous.private`` starts:
+
+- ``hub``: the connections, and the answers to the program.
+- ``connection``: the life of one place's worker.
+- ``commands`` and ``shell``: the place's command, and the conversation with its shell.
+- ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.
+- ``archives`` and ``downloads``: what it lacks.
+- ``effects``: the records of calls that run in place.
+- ``askpass``: the prompts of ``ssh``.
+
+On the host:
+
+- ``agent``, ``index`` and ``workspace``: the worker's surroundings. ``link`` has the protocol of both ends.
+"""
+
+__all__: list[str] = []

@@ -1,0 +1,198 @@
+"""The program that runs on a host. It starts a worker, carries its connections, and ends it when the link ends.
+
+It imports little beyond the standard library, so that the worker starts at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+import stat
+import sys
+import threading
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
+from swarm.dropin.hosts.workspace import locate_cache, open_workspace, remove_expired
+from swarm.process.platform import read_memory_limit
+
+__all__: list[str] = []
+
+#: The URL that the root calls its own. Nothing has that name, so a worker's key can go only to its agent.
+ROOT_URL: Final = "http://root.invalid"
+_WORKER: Final = """import sys
+from swarm.process.platform import exit_with_parent
+exit_with_parent({pid})
+from swarm.cli.worker.program import run_as_child
+sys.exit(run_as_child())"""
+#: The worker has no use for anything that would outlive its root. A batch job's SIGKILL soon follows its SIGTERM.
+_WORKER_OPTIONS: Final = (
+    *("--accept-code", "--crawl=off", "--p2p=off", "--journal=off", "--keep-results=off", "--grace=0.1"),
+    "--log-level=warning",
+)
+#: The worker's settings that the host's environment can change.
+_LIMIT_VARIABLES: Final = ("SWARM_CORES", "SWARM_MAX_DISK", "SWARM_MAX_MEMORY", "SWARM_PROCESSES")
+#: The share of the host's or the batch job's memory that calls get. The rest is for the worker itself.
+_MEMORY_SHARE: Final = 0.9
+_RECORDS_INTERVAL_S: Final = 0.1
+
+
+def main() -> None:
+    greeting = os.environ.pop("SWARM_GREETING")
+    pipes = (os.dup(0), os.dup(1))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(2, 1)  # other output would break the link
+    with open_workspace() as workspace:
+        os.write(pipes[1], f"{greeting}\n".encode())
+        asyncio.run(_Agent(workspace).run(*pipes))
+
+
+class _Agent:
+    def __init__(self, workspace: Path) -> None:
+        self._workspace: Final = workspace
+        self._messages: Final[asyncio.Queue[dict[str, Any]]] = asyncio.Queue()
+        self._records_path: Final = workspace / "records"
+        self._records: Final = self._records_path.open("w+b", buffering=0)
+        self._worker: asyncio.subprocess.Process | None = None
+
+    async def run(self, input_descriptor: int, output_descriptor: int) -> None:
+        pipes = await _open_pipes(input_descriptor, output_descriptor)
+        self._link = Link(pipes, self._messages.put_nowait, before_data=self._send_records)
+        work = asyncio.create_task(self._run_worker())
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            asyncio.get_running_loop().add_signal_handler(number, self._stop, work)
+        tasks = [work, asyncio.create_task(self._link.run()), asyncio.create_task(self._follow_records())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            with contextlib.suppress(LinkLost, asyncio.CancelledError):
+                done.pop().result()
+        finally:
+            if self._worker is not None:
+                with contextlib.suppress(ProcessLookupError):
+                    self._worker.kill()  # its children end with it
+                await self._worker.wait()
+
+    def _stop(self, work: asyncio.Task[None]) -> None:
+        """Keep the link until the worker has given back its tasks."""
+        if self._worker is None:
+            work.cancel()
+        elif self._worker.returncode is None:
+            self._worker.terminate()
+
+    async def _run_worker(self) -> None:
+        settings = await self._messages.get()
+        url = self._listen(self._forward)
+        variables = _list_worker_variables(index_url=self._listen(lambda connection: _serve_index(connection, url)))
+        variables["TMPDIR"] = str(self._workspace / "tmp")
+        os.mkdir(variables["TMPDIR"])
+        options = [f"--data={self._workspace / 'worker'}", *_WORKER_OPTIONS, *settings["options"]]
+        if settings["python"] is not None:
+            os.umask(settings["umask"])
+            options.append(f"--in-place={self._describe_program(settings)}")
+        if settings["sandbox"] is None:
+            options.append("--sandbox=off")
+        else:
+            variables["PATH"] = os.pathsep.join([os.path.dirname(settings["sandbox"]), *os.get_exec_path()])
+        command = [sys.executable, "-S", "-P", "-c", _WORKER.format(pid=os.getpid()), "-", *options]
+        self._worker = await asyncio.create_subprocess_exec(
+            *command, stdin=asyncio.subprocess.PIPE, env=variables, cwd=self._workspace
+        )
+        async with asyncio.TaskGroup() as group:
+            following = group.create_task(self._follow_messages(url))
+            await asyncio.to_thread(remove_expired, locate_cache())
+            await self._worker.wait()
+            following.cancel()
+        self._send_records()
+
+    async def _follow_messages(self, url: str) -> None:
+        assert self._worker is not None and self._worker.stdin is not None  # noqa: S101, PT018
+        link = (await self._messages.get())["link"].replace(ROOT_URL, url)
+        self._worker.stdin.write(f"{link}\n".encode())  # an argument would be visible to other users
+        self._worker.stdin.close()
+
+    def _describe_program(self, settings: Mapping[str, Any]) -> Path:
+        """Write the ``swarm.content.in_place.InPlace`` for the worker."""
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
+        fields = {"python": settings["python"], "directory": settings["directory"], "variables": variables}
+        path = self._workspace / "in-place.json"
+        path.write_text(json.dumps({**fields, "records": str(self._records_path)}))
+        return path
+
+    def _listen(self, serve: Callable[[socket.socket], object]) -> str:
+        """Serve this user's connections to a new port on loopback, and return its URL."""
+        listener = socket.create_server(("127.0.0.1", 0))
+        listener.setblocking(False)
+
+        def accept() -> None:
+            with contextlib.suppress(OSError):
+                connection, _ = listener.accept()
+                if is_own_connection(connection):
+                    serve(connection)
+                else:
+                    connection.close()
+
+        asyncio.get_running_loop().add_reader(listener, accept)
+        return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+    def _forward(self, connection: socket.socket) -> None:
+        opening = asyncio.ensure_future(asyncio.open_connection(sock=connection))
+        opening.add_done_callback(lambda _: self._link.forward(opening.result()))
+
+    async def _follow_records(self) -> None:
+        while True:
+            await asyncio.sleep(_RECORDS_INTERVAL_S)
+            self._send_records()
+
+    def _send_records(self) -> None:
+        """Send what calls have recorded. This precedes the worker's data, so a record arrives before its result."""
+        while piece := self._records.read(MAX_PAYLOAD_BYTES):
+            self._link.send(Kind.RECORDS, piece)
+
+
+def is_own_connection(connection: socket.socket) -> bool:
+    """Return whether the other end of a connection on loopback belongs to this user."""
+    ends = (connection.getpeername(), connection.getsockname())
+    wanted = [f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}" for host, port in ends]
+    with open("/proc/net/tcp", encoding="ascii") as table:
+        rows = [line.split() for line in table if wanted[0] in line]
+    # A closed socket has no inode, and seems to belong to root.
+    return any(row[1:3] == wanted and int(row[7]) == os.geteuid() and row[9] != "0" for row in rows)
+
+
+def _serve_index(connection: socket.socket, hub_url: str) -> None:
+    from swarm.dropin.hosts.index import serve_connection  # most runs install nothing
+
+    threading.Thread(target=serve_connection, args=(connection, hub_url), daemon=True).start()
+
+
+def _list_worker_variables(index_url: str) -> dict[str, str]:
+    """Return the host's variables, without those that would lead the worker or uv anywhere else."""
+    variables = {"SWARM_MAX_MEMORY": str(int(_MEMORY_SHARE * read_memory_limit()))}
+    for name, value in os.environ.items():
+        is_replaced = name.startswith(("SWARM_", "UV_", "PYTHON")) or name.lower().endswith("_proxy")
+        if name in _LIMIT_VARIABLES or not is_replaced:
+            variables[name] = value
+    variables["PYTHONPATH"] = os.pathsep.join(sys.path)
+    variables.update(UV_NO_CONFIG="1", UV_PYTHON_DOWNLOADS="never", UV_DEFAULT_INDEX=f"{index_url}/simple")
+    variables["UV_HTTP_TIMEOUT"] = "1800"  # the index answers only when it has the whole wheel
+    return variables
+
+
+async def _open_pipes(input_descriptor: int, output_descriptor: int) -> Socket:
+    status = os.fstat(input_descriptor)
+    if stat.S_ISSOCK(status.st_mode) and os.path.samestat(status, os.fstat(output_descriptor)):
+        return await asyncio.open_connection(sock=socket.socket(fileno=input_descriptor))
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(input_descriptor, "rb"))  # noqa: ASYNC230, SIM115
+    transport, protocol = await loop.connect_write_pipe(
+        lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader()),
+        open(output_descriptor, "wb"),  # noqa: ASYNC230, SIM115
+    )
+    return reader, asyncio.StreamWriter(transport, protocol, None, loop)

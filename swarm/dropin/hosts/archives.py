@@ -1,0 +1,199 @@
+"""The archives with what a host lacks. Each has one top directory, and a name that changes with its content."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import importlib.metadata
+import io
+import json
+import re
+import sys
+import tarfile
+import tempfile
+import zipfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from packaging import tags
+
+from swarm.code.indexes import Indexes
+from swarm.dropin.hosts.downloads import download, ensure_cached
+from swarm.dropin.hosts.shell import HostError
+from swarm.errors import ConfigurationError
+from swarm.functions.distributions import list_installed
+from swarm.functions.runtime import locate_module
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+__all__: list[str] = []
+
+#: What a worker for functions imports. One of each pair of alternatives is installed, depending on Python's version.
+WORKER_PACKAGES: Final = (
+    *("ada-url", "anyio", "attrs", "backports-zstd", "base58", "brotli", "cachetools", "certifi", "cffi"),
+    *("charset-normalizer", "click", "cloudpickle", "coincurve", "cryptography", "eth-hash", "h11", "httpcore"),
+    *("httpx", "idna", "ifaddr", "ipfshttpclient", "msgspec", "multiaddr", "netaddr", "orjson", "outcome"),
+    *("packaging", "pathspec", "protego", "psutil", "pycparser", "pycryptodome", "requests", "sniffio"),
+    *("sortedcontainers", "structlog", "trio", "trio-websocket", "typing-extensions", "urllib3", "uv", "varint"),
+    *("w3lib", "wsproto"),
+)
+#: conda-forge builds bubblewrap for glibc 2.17 and later, and it finds its library in any directory.
+_SANDBOX_CHANNEL: Final = "https://conda.anaconda.org/conda-forge/linux-64"
+_SANDBOX_PACKAGES: Final = {
+    "bubblewrap-0.11.1-h008f793_0.conda": "63cba44b69dc6c5685d393b9a9354c775519f9dc5cbf3429e1c5a31350479133",
+    "libcap-2.77-hd0affe5_1.conda": "37c41b1024d0c75da76822e3c079aabaf121618a32fe05e53a897b35a88008fc",
+}
+_SANDBOX_FILES: Final = re.compile(r"bin/bwrap|lib/libcap\.so.*")
+#: The minor versions of glibc for which uv knows a platform, and the older names of some.
+_UV_GLIBCS: Final = (17, 28, *range(31, 41))
+_LEGACY_PLATFORMS: Final = {5: "manylinux1", 12: "manylinux2010", 17: "manylinux2014"}
+_TOP: Final = "files"
+
+
+class Platform(NamedTuple):
+    """A host's processor, as ``uname -m`` names it, and the minor version of its glibc, or None if it has musl."""
+
+    machine: str
+    glibc: int | None
+
+    @property
+    def uv_name(self) -> str:
+        if self.glibc is None:
+            return f"{self.machine}-unknown-linux-musl"
+        return f"{self.machine}-manylinux_2_{max(minor for minor in _UV_GLIBCS if minor <= max(17, self.glibc))}"
+
+    def list_tags(self, python: str) -> set[tags.Tag]:
+        """Return the tags of the wheels that work there with a version of Python."""
+        names = ["musllinux_1_1", "musllinux_1_2"]
+        if self.glibc is not None:
+            names = [f"manylinux_2_{minor}" for minor in range(5, self.glibc + 1)]
+            names += [name for minor, name in _LEGACY_PLATFORMS.items() if minor <= self.glibc]
+        platforms = [f"{name}_{self.machine}" for name in names]
+        version = tuple(map(int, python.split(".")))
+        interpreter = f"cp{python.replace('.', '')}"
+        return {
+            *tags.cpython_tags(version, [interpreter], platforms),
+            *tags.compatible_tags(version, interpreter, platforms),
+        }
+
+
+class Archive(NamedTuple):
+    """An archive that need not have been written yet, because the host may already have it.
+
+    Attributes:
+        name: The name of its directory in the host's cache.
+        title: What it is, for messages.
+    """
+
+    name: str
+    title: str
+    write: Callable[[Path], None]
+
+    def build(self) -> Path:
+        return ensure_cached(f"{self.name}.tar.gz", self.write)
+
+
+def describe_python(version: str, platform: Platform) -> Archive:
+    """Return the build of Python that uv would install on the host."""
+    name = f"python-{version}-{platform.machine}-{'musl' if platform.glibc is None else 'gnu'}"
+    return Archive(name, f"Python {version}", functools.partial(_download_python, version, platform))
+
+
+def describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
+    """Return some of this project's dependencies, in the versions that it has here."""
+    installed = list_installed()
+    versions = {name: installed[name].version for name in names if name in installed}
+    write = functools.partial(_pack_packages, names, python, platform)
+    return Archive(_name("packages", [names, versions, python, platform.uv_name]), title, write)
+
+
+@functools.cache
+def describe_project() -> Archive:
+    package = locate_module("swarm")
+    files = [path for path in sorted(package.rglob("*")) if path.is_file() and "__pycache__" not in path.parts]
+    files = [path for path in files if path.relative_to(package).parts[0] != "crawler"]
+    stamps = [(str(path), path.stat().st_size, path.stat().st_mtime_ns) for path in files]
+    members = {str(path.relative_to(package.parent)): path for path in files}
+    return Archive(_name("worker", stamps), "the worker", functools.partial(_pack, members))
+
+
+def describe_sandbox(platform: Platform) -> Archive | None:
+    if platform.machine != "x86_64" or platform.glibc is None:
+        return None
+    return Archive(_name("sandbox", _SANDBOX_PACKAGES), "bubblewrap", _pack_sandbox)
+
+
+def _name(prefix: str, key: object) -> str:
+    return f"{prefix}-{hashlib.sha256(json.dumps(key).encode()).hexdigest()[:16]}"
+
+
+def _download_python(version: str, platform: Platform, path: Path) -> None:
+    options = ("--only-downloads", "--all-platforms", "--all-arches", "--output-format=json")
+    wanted = ("cpython", "default", "linux", platform.machine, "musl" if platform.glibc is None else "gnu")
+    for one in json.loads(_run_uv(["python", "list", version, *options])):
+        if (one["implementation"], one["variant"], one["os"], one["arch"], one["libc"]) == wanted:
+            return download(one["url"], None, path)
+    raise HostError(f"it lacks Python {version}, and uv has no build for it", hint="install that version there")
+
+
+def _pack_packages(names: Sequence[str], python: str, platform: Platform, path: Path) -> None:
+    """Copy the installed packages that work on the host, and have uv install the others for it."""
+    supported = platform.list_tags(python)
+    members: dict[str, Path] = {}
+    requirements = []
+    for name in names:
+        distribution = list_installed().get(name)
+        if distribution is None:
+            requirements.append(name)
+            continue
+        built_for = re.findall(r"(?m)^Tag: (\S+)", distribution.read("WHEEL"))
+        is_suitable = any(not supported.isdisjoint(tags.parse_tag(text)) for text in built_for)
+        if is_suitable and not distribution.is_repackaged and not distribution.is_from_source:
+            members.update(_list_files(importlib.metadata.Distribution.at(distribution.directory)))
+        else:
+            requirements.append(f"{name}=={distribution.version}")
+    target = path.with_name("installed")
+    if requirements:
+        options = ("--no-deps", f"--python={sys.executable}", f"--python-version={python}", f"--target={target}")
+        _run_uv(["pip", "install", *requirements, "--no-build", f"--python-platform={platform.uv_name}", *options])
+    members.update({str(file.relative_to(target)): file for file in target.rglob("*") if file.is_file()})
+    _pack(members, path)
+
+
+def _list_files(distribution: importlib.metadata.Distribution) -> Iterator[tuple[str, Path]]:
+    for file in distribution.files or ():
+        path = Path(str(file.locate()))
+        if file.parts[0] != ".." and file.suffix != ".pyc" and file.name != "direct_url.json" and path.is_file():
+            yield str(file), path
+        elif file.parts[-2:] == ("bin", "uv"):
+            yield "bin/uv", path
+
+
+def _run_uv(arguments: Sequence[str]) -> str:
+    try:
+        return Indexes(Path.cwd()).run(arguments, purpose="prepare the worker")
+    except ConfigurationError as exc:
+        raise HostError(str(exc)) from None
+
+
+def _pack(members: dict[str, Path], path: Path) -> None:
+    with tarfile.open(path, "w:gz", compresslevel=3, dereference=True) as archive:
+        for name, source in members.items():
+            archive.add(source, f"{_TOP}/{name}")
+
+
+def _pack_sandbox(path: Path) -> None:
+    with tarfile.open(path, "w:gz") as archive, tempfile.TemporaryDirectory() as directory:
+        for name, sha256 in _SANDBOX_PACKAGES.items():
+            download(f"{_SANDBOX_CHANNEL}/{name}", sha256, Path(directory, name))
+            with zipfile.ZipFile(Path(directory, name)) as package:
+                data = zstd.decompress(package.read(f"pkg-{name.removesuffix('.conda')}.tar.zst"))
+            with tarfile.open(fileobj=io.BytesIO(data)) as files:
+                for member in filter(lambda member: _SANDBOX_FILES.fullmatch(member.name), files.getmembers()):
+                    content = files.extractfile(member) if member.isfile() else None
+                    member.name = f"{_TOP}/{member.name}"
+                    archive.addfile(member, content)

@@ -1,0 +1,150 @@
+"""The program's side of its hub. ``swarm python`` loads this before the program, so keep its imports fast.
+
+Each request has its own connection, and is one line of JSON. So is its answer.
+"""
+
+from __future__ import annotations
+
+import _socket  # importing socket takes a fifth of the command's time
+import atexit
+import contextlib
+import json
+import os
+import sys
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from swarm.dropin.hosts.places import Place
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+#: The names in a hub's directory.
+SOCKET_FILE: Final = "hub"
+PROMPT_FILE: Final = "prompt"
+#: The descriptor with which a hub gets its listening socket.
+LISTENER: Final = 3
+_BACKLOG: Final = 128
+_MAX_COMMAND_CHARS: Final = 10_000
+_MAIN: Final = "from swarm.dropin.hosts.start import run_hub; run_hub()"
+#: The shell exits at once, so a program that waits for its children does not wait for the hub. It also makes the hub
+#: and its commands ignore Ctrl-C, which the program may handle.
+_IN_BACKGROUND: Final = ("/bin/sh", "-c", '"$@" >/dev/null &', "sh")
+
+
+class Installation(NamedTuple):
+    """An interpreter and its ``sys.path``, with which this project can be imported."""
+
+    python: str
+    path: Sequence[str]
+
+    def build_command(self, statement: str) -> list[str]:
+        return [self.python, "-I", "-c", f"import sys; sys.path[:] = {list(self.path)!a}; {statement}"]
+
+
+def get_own_installation() -> Installation:
+    """Return this process's installation, without the directories that only its script adds."""
+    project = os.path.abspath(__file__).rsplit(os.sep, __name__.count(".") + 1)[0]
+    entries = sys.path if sys.flags.safe_path else sys.path[1:]
+    return Installation(sys.executable, [*map(os.path.abspath, filter(None, entries)), project])
+
+
+class Hub:
+    """A running hub.
+
+    Attributes:
+        has_answered: It has started, so a request will not have to wait for that.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self.directory: Final = directory
+        self.has_answered = False
+
+    @classmethod
+    def start(
+        cls, places: Sequence[Place], grants: Sequence[str], command: Sequence[str], installation: Installation
+    ) -> Hub:
+        """Start a hub that ends with this process. ``command`` is the program's interpreter and its arguments."""
+        directory = f"/tmp/swarm-hub-{os.urandom(8).hex()}"  # noqa: S108 -- TMPDIR may be too long for a socket
+        os.mkdir(directory, 0o700)
+        arguments = {"pid": os.getpid(), "directory": directory, "places": places, "grants": grants}
+        arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
+        listener = _socket.socket(_socket.AF_UNIX)
+        try:
+            listener.bind(f"{directory}/{SOCKET_FILE}")
+            listener.listen(_BACKLOG)
+            listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
+            source = listener_copy if listener.fileno() == LISTENER else listener.fileno()
+            argv = [*_IN_BACKGROUND, *installation.build_command(_MAIN), json.dumps(arguments)]
+            pid = os.posix_spawn(argv[0], argv, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, source, LISTENER)])
+            os.close(listener_copy)
+        finally:
+            listener.close()
+        with contextlib.suppress(ChildProcessError):  # the program ignores SIGCHLD
+            os.waitpid(pid, 0)
+        return cls(directory)
+
+    def log_in(self, journal: str | None) -> dict[str, str]:
+        """Wait for the root, and return the variables that log in to it. Calls that run in place use the journal."""
+        login = self._request("log_in", journal=journal)
+        return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
+
+    def check(self) -> bool:
+        """Return whether every place is known to run calls in place.
+
+        Raises:
+            ConfigurationError: No place is left.
+        """
+        return bool(self._request("check"))
+
+    def allow_wheels(self, wheels: Sequence[tuple[str, str, str]]) -> None:
+        """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""
+        self._request("allow_wheels", wheels=wheels)
+
+    def describe_losses(self) -> str:
+        """Return the summary's lines about the calls that have lost their hosts, if there are any."""
+        with contextlib.suppress(ConfigurationError):
+            if self.has_answered:
+                return str(self._request("describe_losses"))
+        return ""
+
+    def close_prompt(self) -> None:
+        """End an open prompt for a password. It could not turn the terminal's echo on after the program has exited."""
+        import fcntl
+        import signal
+
+        path = f"{self.directory}/{PROMPT_FILE}"
+        with contextlib.suppress(OSError, ValueError), open(path, "rb") as file:
+            os.unlink(path)  # the prompts that are waiting for their turn then give up
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                os.kill(int(file.read()), signal.SIGTERM)
+                fcntl.flock(file, fcntl.LOCK_EX)
+
+    def _request(self, name: str, **arguments: object) -> Any:
+        import socket
+
+        try:
+            with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as file:
+                connection.settimeout(None)  # the program may have set a default
+                connection.connect(f"{self.directory}/{SOCKET_FILE}")
+                connection.sendall(json.dumps([name, arguments]).encode() + b"\n")
+                answer = json.loads(file.readline())
+        except (OSError, ValueError) as exc:
+            raise ConfigurationError("the process that connects this program to its hosts has ended") from exc
+        self.has_answered = True
+        if "error" in answer:
+            raise ConfigurationError(answer["error"])
+        return answer["value"]
+
+
+#: The hub for the places and the grants of each of this process's pools.
+HUBS: Final[dict[tuple[tuple[Place, ...], tuple[str, ...]], Hub]] = {}
+
+
+@atexit.register
+def _close_prompts(pid: int = os.getpid()) -> None:
+    if pid == os.getpid():
+        for hub in HUBS.values():
+            hub.close_prompt()

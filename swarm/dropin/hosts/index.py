@@ -1,0 +1,103 @@
+"""The package index of a host's worker. It has only the wheels that the hub allows, and caches them in the home."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import html
+import http.server
+import json
+import os
+import re
+import shutil
+import socket
+import tempfile
+import urllib.error
+import urllib.request
+from http import HTTPStatus
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from swarm.dropin.hosts.workspace import locate_cache
+
+__all__: list[str] = []
+
+_LISTING: Final = re.compile(r"/simple/([a-z0-9-]+)/")
+_WHEEL: Final = re.compile(r"/files/([0-9a-f]{64})/[^/]+")
+#: The owner's proxy cannot reach the agent's port.
+OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def serve_connection(connection: socket.socket, hub_url: str) -> None:
+    with connection, contextlib.suppress(OSError):  # uv closes a connection once it has read a wheel's metadata
+        connection.setblocking(True)
+        _Handler(connection, ("", 0), hub_url)  # type: ignore[arg-type]
+
+
+def fetch_once(url: str, path: Path) -> None:
+    """Download a file into the cache, unless it is there, or another host with this home is downloading it."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with path.with_suffix(".lock").open("w") as lock:
+        with contextlib.suppress(OSError):  # the file system has no locks, so each host downloads it
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        if path.exists():
+            path.touch()
+            return
+        with tempfile.TemporaryDirectory(dir=path.parent) as temporary, OPENER.open(url) as response:
+            with Path(temporary, path.name).open("wb") as file:
+                shutil.copyfileobj(response, file)
+            if response.length:
+                raise ConnectionError("the download was cut off")
+            Path(temporary, path.name).rename(path)
+
+
+class _Handler(http.server.BaseHTTPRequestHandler):
+    """A handler whose ``server`` is the hub's URL."""
+
+    def do_GET(self) -> None:
+        try:
+            if listing := _LISTING.fullmatch(self.path):
+                self._send_listing(listing[1])
+            elif wheel := _WHEEL.fullmatch(self.path):
+                self._send_wheel(wheel[1])
+            else:
+                self.send_error(HTTPStatus.NOT_FOUND)
+        except urllib.error.HTTPError as exc:
+            self.send_error(exc.code)
+
+    def do_HEAD(self) -> None:
+        """Tell uv that ranges are not supported."""
+        self._send_head("application/octet-stream", 0)
+
+    def log_message(self, *_args: object) -> None:
+        pass
+
+    def _send_listing(self, name: str) -> None:
+        with OPENER.open(f"{self.server}/packages/{name}") as response:
+            wheels: dict[str, str] = json.load(response)
+        links = (
+            f'<a href="/files/{sha256}/{quote(file)}#sha256={sha256}">{html.escape(file)}</a>\n'
+            for sha256, file in wheels.items()
+        )
+        page = "".join(links).encode()
+        self._send_head("text/html", len(page))
+        self.wfile.write(page)
+
+    def _send_wheel(self, sha256: str) -> None:
+        path = locate_cache() / f"wheel-{sha256}"
+        try:
+            fetch_once(f"{self.server}/wheels/{sha256}", path)
+        except OSError as exc:
+            if exc.errno is not None:
+                os.write(2, f"cannot save a package in {path.parent}: {exc.strerror}\n".encode())
+            raise
+        with path.open("rb") as file:
+            self._send_head("application/octet-stream", path.stat().st_size)
+            self.connection.sendfile(file)
+
+    def _send_head(self, content_type: str, size_bytes: int) -> None:
+        self.send_response(HTTPStatus.OK)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Content-Length", str(size_bytes))
+        self.end_headers()

@@ -1,0 +1,76 @@
+"""The values of ``--on``. ``swarm python`` reads them at every start, so keep this module's imports fast."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+ON_VARIABLE: Final = "SWARM_ON"
+MAX_WORKERS: Final = 256
+#: The programs that queue a command. They affect only defaults and messages, so any other scheduler works too.
+_SCHEDULERS: Final = frozenset({"bsub", "condor_submit", "flux", "oarsub", "qrsh", "qsub", "salloc", "sbatch", "srun"})
+_EXAMPLE: Final = "examples: --on lab1,lab2   --on '4*ssh login srun -c8'"
+
+
+class Place(NamedTuple):
+    """A host's name or a command, and the number of workers to start with it."""
+
+    text: str
+    workers: int = 1
+
+    @property
+    def words(self) -> list[str]:
+        """The command that starts ``sh`` when that is added."""
+        import shlex
+
+        return shlex.split(self.text) if " " in self.text else ["ssh", self.text]
+
+    @property
+    def is_queued(self) -> bool:
+        return any(os.path.basename(part) in _SCHEDULERS for word in self.words for part in word.split())
+
+    @property
+    def is_queued_here(self) -> bool:
+        """Whether this machine submits a batch job, and is therefore a login node."""
+        return self.is_queued and not any(os.path.basename(word).endswith("ssh") for word in self.words)
+
+
+def resolve_places(values: str | Iterable[str] | None) -> tuple[Place, ...]:
+    """Return the places of some values, or else of the variable, in which a semicolon separates values.
+
+    Raises:
+        ConfigurationError: A value is invalid.
+    """
+    if values is None:
+        values = filter(str.strip, os.environ.get(ON_VARIABLE, "").split(";"))
+    places: list[Place] = []
+    for value in [values] if isinstance(values, str) else values:
+        text = " ".join(value.split("\t")).strip()
+        if " " in text and text.split()[0].endswith(","):
+            raise ConfigurationError(f"--on {text}: a value with a space is a command", hint="omit the spaces")
+        places += map(_parse_place, [text] if " " in text else text.split(","))
+    if sum(place.workers for place in places) > MAX_WORKERS:
+        raise ConfigurationError(f"--on can start at most {MAX_WORKERS} workers", hint="give each worker more cores")
+    return tuple(places)
+
+
+def _parse_place(text: str) -> Place:
+    count, star, rest = text.partition("*")
+    place = Place(rest.strip(), int(count)) if star and count.strip().isdecimal() else Place(text)
+    if not place.text or place.text.startswith("-") or not place.workers:
+        raise ConfigurationError(f"--on {text!r}: expected a host's name or a command", hint=_EXAMPLE)
+    if place.text in _SCHEDULERS:
+        hint = f"a command has a space, as in: --on '{place.text} -c8'"
+        raise ConfigurationError(f"--on {text}: this would be taken for a host's name", hint=hint)
+    if " " not in place.text and place.text.endswith(".py"):
+        raise ConfigurationError(f"--on {text}: expected a host's name before the script", hint=_EXAMPLE)
+    try:
+        place.words  # noqa: B018 -- it raises the error
+    except ValueError as exc:
+        raise ConfigurationError(f"--on {text}: {str(exc).lower()}") from None
+    return place

@@ -1,0 +1,109 @@
+"""The check whether a host sees this machine's directory and environments at the same paths."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import shlex
+import stat
+import tempfile
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from swarm.dropin.hosts.client import Installation
+from swarm.dropin.hosts.shell import HostError, Shell
+from swarm.formatting.secrets import is_secret_variable
+
+__all__: list[str] = []
+
+#: It prints an ``Environment``. Equal names in the packages' directories mean equal versions. Those directories need
+#: not be the same files, because each node of a cluster may have its own copy of the system's Python.
+_DESCRIBE: Final = """import hashlib, json, os, sys
+path = [entry for entry in sys.path if entry and os.path.isdir(entry)]
+names = [sorted(set(os.listdir(entry)) - {"__pycache__"}) for entry in path if entry.endswith("-packages")]
+digest = hashlib.sha256(ascii([sys.version_info[:3], path, names]).encode()).hexdigest()
+print(json.dumps([sys.executable, "%d.%d" % sys.version_info[:2], digest]))"""
+#: Opening a directory makes a network file system ask its server, instead of using cached times.
+_STAMP: Final = "import os, sys; s = os.fstat(os.open(sys.argv[1], os.O_RDONLY)); print(s.st_ino, s.st_ctime_ns)"
+#: These variables describe a machine, a login or a batch job, so a host keeps its own.
+_LOCAL_PREFIXES: Final = (
+    *("SLURM", "SRUN_", "PBS_", "SGE_", "LSB_", "LSF_", "OAR_", "FLUX_", "_CONDOR_", "PMI"),
+    *("SSH_", "DBUS_", "KRB5", "XDG_RUNTIME_", "XDG_SESSION_", "SWARM_"),
+)
+_LOCAL_NAMES: Final = frozenset(
+    {"DISPLAY", "HOST", "HOSTNAME", "LOGNAME", "NCPUS", "NSLOTS", "OLDPWD", "PWD", "SHELLOPTS", "SHLVL", "USER", "_"}
+    | {"BASHOPTS", "CUDA_VISIBLE_DEVICES", "EUID", "PPID", "TEMP", "TMP", "TMPDIR", "UID", "XAUTHORITY"}
+)
+
+
+class Environment(NamedTuple):
+    """An interpreter's path and minor version, and a digest of its packages."""
+
+    python: str
+    version: str
+    digest: str
+
+
+async def describe_environment(command: Sequence[str]) -> Environment:
+    """Describe an environment on this machine, given the result of ``build_description``."""
+    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    environment = _parse(os.fsdecode((await process.communicate())[0]))
+    if environment is None:
+        raise HostError(f"{command[0]} does not start on this machine")
+    return environment
+
+
+def build_description(python: str | Installation) -> list[str]:
+    """Return the command that describes the program's interpreter, or this project's installation."""
+    if isinstance(python, Installation):
+        return python.build_command(f"import swarm\n{_DESCRIBE}")
+    return [python, "-P", "-c", _DESCRIBE]
+
+
+async def has_environment(shell: Shell, command: Sequence[str], expected: Environment) -> bool:
+    _, output = await shell.run(f"({export_variables()}; exec {shlex.join(command)} </dev/null)")
+    return _parse(output) == expected
+
+
+async def has_directory(shell: Shell, directory: str, python: str) -> bool:
+    """Return whether a host sees a change that is made to a directory now.
+
+    Equal contents prove nothing, and neither do equal inodes: on a clone of this machine's disk, calls would write
+    their results where the program never looks.
+    """
+    try:
+        before = _touch(directory)
+        command = shlex.join([python, "-I", "-S", "-c", _STAMP, directory])
+        _, output = await shell.run(f"({export_variables()}; exec {command} </dev/null)")
+        inode, changed_ns = map(int, output.rpartition("\n")[2].split())
+        return inode == before.st_ino and before.st_ctime_ns <= changed_ns <= os.stat(directory).st_ctime_ns
+    except (OSError, ValueError):
+        return False
+
+
+def export_variables() -> str:
+    """Return the statement that gives a shell the program's variables, apart from secrets."""
+    assignments = []
+    for name, value in os.environ.items():
+        is_local = name in _LOCAL_NAMES or name.startswith(_LOCAL_PREFIXES)
+        if name.isidentifier() and name.isascii() and not is_local and not is_secret_variable(name, value):
+            assignments.append(f"{name}={shlex.quote(value)}")
+    return f"export {' '.join(assignments)}"
+
+
+def _touch(directory: str) -> os.stat_result:
+    """Update the time of a directory's last change. If possible, this adds no file that the program could list."""
+    status = os.stat(directory)
+    if status.st_uid == os.geteuid() and not status.st_mode & stat.S_ISGID:  # chmod could clear that bit
+        os.chmod(directory, stat.S_IMODE(status.st_mode))
+    else:
+        tempfile.NamedTemporaryFile(dir=directory, prefix=".swarm-").close()
+    return os.stat(directory)
+
+
+def _parse(output: str) -> Environment | None:
+    with contextlib.suppress(TypeError, ValueError):
+        return Environment(*json.loads(output.strip().rpartition("\n")[2]))
+    return None

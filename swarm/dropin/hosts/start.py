@@ -1,0 +1,77 @@
+"""The start of a hub's process. It notices the end of its program at once, even while it is still importing."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pkgutil
+import select
+import shutil
+import sys
+import threading
+from concurrent.futures import Future
+from typing import Final, NamedTuple
+
+from swarm.dropin.hosts.client import LISTENER
+from swarm.dropin.hosts.places import Place
+from swarm.process.fast_import import configure_process
+
+__all__: list[str] = []
+
+_STDERR: Final = 2
+_CHECK_INTERVAL_S: Final = 0.1
+
+
+class Program(NamedTuple):
+    """What a hub knows about its program.
+
+    Attributes:
+        directory: The hub's own directory, which is removed when the program ends.
+        python: The program's interpreter.
+        command: Its working directory and arguments.
+        grants: The values of ``--grant``.
+        ended: It is set when the program has ended.
+    """
+
+    places: list[Place]
+    directory: str
+    python: str
+    command: str
+    grants: list[str]
+    ended: Future[None]
+
+
+def run_hub() -> None:
+    arguments = json.loads(sys.argv[1])
+    os.set_inheritable(LISTENER, False)
+    pid = arguments.pop("pid")
+    arguments["places"] = [Place(*place) for place in arguments["places"]]
+    program = Program(**arguments, ended=Future())
+    threading.Thread(target=_watch_program, args=(pid, program), daemon=True).start()
+    configure_process()
+    try:
+        pkgutil.resolve_name("rendezvous.private:run")(program)  # this package must not import the root's
+    finally:
+        shutil.rmtree(program.directory, ignore_errors=True)
+
+
+def _watch_program(pid: int, program: Program) -> None:
+    _wait_for_exit(pid)
+    os.dup2(os.open(os.devnull, os.O_WRONLY), _STDERR)  # a reader of the program's stderr would wait for this process
+    program.ended.set_result(None)
+
+
+def _wait_for_exit(pid: int) -> None:
+    with contextlib.suppress(AttributeError, OSError):  # only Linux 5.3 and later have such descriptors
+        select.select([os.pidfd_open(pid)], [], [])
+        return
+
+    import time
+
+    import psutil
+
+    with contextlib.suppress(psutil.NoSuchProcess):
+        process = psutil.Process(pid)
+        while process.is_running() and process.status() != psutil.STATUS_ZOMBIE:
+            time.sleep(_CHECK_INTERVAL_S)

@@ -1,0 +1,94 @@
+"""The directories that an agent keeps on its host. Only their caches outlive it, and those expire."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import itertools
+import os
+import shutil
+import socket
+import stat
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from swarm.process.xdg import get_xdg_home
+
+__all__: list[str] = []
+
+#: An entry of a cache is removed once it has not been used for this long.
+EXPIRY_S: Final = 30 * 24 * 3600
+#: These are in a worker's data directory: its inputs and environments, and the file by which it knows the directory.
+_KEPT_NAMES: Final = ("inputs", "lock")
+_MIN_FREE_BYTES: Final = 100_000_000
+
+
+def locate_cache() -> Path:
+    """Return the cache in the home directory, which hosts may share. ``swarm.dropin.hosts.shell`` also names it."""
+    return get_xdg_home("cache") / "task-swarm" / "hosts"
+
+
+def remove_expired(directory: Path) -> None:
+    with contextlib.suppress(OSError):
+        for path in directory.iterdir():
+            if time.time() - path.lstat().st_mtime > EXPIRY_S:
+                _remove(path)
+
+
+@contextlib.contextmanager
+def open_workspace() -> Iterator[Path]:
+    """Yield a directory for one worker, if possible on the host's own disk. It has the cache of an earlier one."""
+    parent = _choose_parent()
+    for number in itertools.count(1):
+        workspace = parent / f"{socket.gethostname()}-{number}"
+        workspace.mkdir(mode=0o700, exist_ok=True)
+        with (workspace / "held").open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                continue
+            workspace.touch()
+            remove_expired(parent)
+            _clear(workspace)  # an earlier agent may have been killed
+            try:
+                yield workspace
+            finally:
+                _clear(workspace)
+            return
+
+
+def _choose_parent() -> Path:
+    for directory in filter(None, (os.environ.get("TMPDIR"), "/var/tmp", "/tmp")):  # noqa: S108 -- it is checked
+        path = Path(directory, f"task-swarm-workers-{os.getuid()}")
+        with contextlib.suppress(OSError):
+            disk = os.statvfs(directory)
+            if disk.f_flag & os.ST_NOEXEC or disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES:
+                continue
+            path.mkdir(mode=0o700, exist_ok=True)
+            status = path.lstat()  # another user may have created it
+            if stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid() and not status.st_mode & 0o077:
+                return path.resolve()
+    path = locate_cache() / "workers"
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    path.touch()
+    return path.resolve()
+
+
+def _clear(workspace: Path) -> None:
+    for path in [*workspace.iterdir(), *workspace.glob("worker/*")]:
+        if path.name not in ("held", "worker", *_KEPT_NAMES):
+            _remove(path)
+
+
+def _remove(path: Path) -> None:
+    if not path.is_dir() or path.is_symlink():
+        path.unlink(missing_ok=True)
+        return
+    for directory, names, _ in os.walk(path):
+        for child in (os.path.join(directory, name) for name in names):
+            with contextlib.suppress(OSError):  # a worker makes its inputs read-only
+                if not os.path.islink(child):
+                    os.chmod(child, 0o700)
+    shutil.rmtree(path, ignore_errors=True)

@@ -1,0 +1,106 @@
+"""The workers that a program has started with ``--on``."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
+
+import attrs
+import msgspec
+
+from swarm.code.packing import Project
+from swarm.content.calls import IN_PLACE_LABEL
+from swarm.content.manifest import ContentRef
+from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.lanes.routes import PickledRoute
+from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.state import Layer, State
+from swarm.dropin.placement import open_hub
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import list_names
+from swarm.jobs.runner import Run
+from swarm.wire.workers import KindSupport
+
+if TYPE_CHECKING:
+    from swarm.client import Client
+
+__all__: list[str] = []
+
+_CHECK_INTERVAL_S: Final = 0.1
+
+
+class OwnHosts(OtherMachines):
+    """The workers of the program's hub. That reports their states, so the pool does not say why calls wait.
+
+    Any worker can run an ordinary task, and one whose host shares the program's files then ignores its packages and
+    files. Those are not even prepared if all hosts share them, or if that fails and some do.
+    """
+
+    reports_waits = False
+
+    def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
+        super().__init__(pool, environment)
+        self.witness = pool.recorder.witness
+        self._hub: Final = open_hub(pool.options)
+
+    def connect(self, resources: contextlib.ExitStack) -> Client:
+        self._environment = self._hub.log_in(None if self.witness is None else os.fsdecode(self.witness[0]))
+        return super().connect(resources)
+
+    def wait_for_processes(self, run: Run) -> int:
+        while not self._count(run, self._labels).workers:
+            self._hub.check()
+            run.closed.sleep(_CHECK_INTERVAL_S)
+        self._run = run
+        if self._hub.check():
+            self.keep_in_place()
+        return super().wait_for_processes(run)
+
+    def keep_in_place(self) -> bool:
+        if self.is_in_place or self._run is None or not self._count(self._run, [IN_PLACE_LABEL]).workers:
+            return False
+        self.is_in_place = True
+        self._labels = (*self._labels, IN_PLACE_LABEL)
+        self._code = None
+        return True
+
+    def recount(self, run: Run) -> None:
+        self._hub.check()
+        super().recount(run)
+
+    def announce(self, layer: Layer, state: State) -> None:
+        assert self._run is not None  # noqa: S101 -- a worker has joined
+        if layer.imported and self._imitates_fork and self._count(self._run, [IN_PLACE_LABEL]).workers:
+            raise ConfigurationError(  # the statements could overwrite the program's real files
+                f"{list_names(layer.imported)} cannot be pickled, and a host would have to run the script again",
+                hint="create such objects in the pool's initializer",
+            )
+        if not self.is_in_place:
+            super().announce(layer, state)
+
+    def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
+        try:
+            return super().find_route(name, state, run, snapshot)
+        except (ConfigurationError, NeedsThisMachine):
+            if not self.keep_in_place():
+                raise
+        return super().find_route(name, state, run)
+
+    def _wait_for_workers(self, run: Run) -> KindSupport:
+        self.wait_for_processes(run)  # the first one has been lost again
+        return self._count(run, self._labels)
+
+    def _collect(self, modules: Sequence[str]) -> Project:
+        project = super()._collect(modules)
+        if project.layout is None:
+            return project
+        layout = msgspec.structs.replace(project.layout, search_path=tuple(map(os.path.abspath, sys.path)))
+        return attrs.evolve(project, layout=layout)
+
+    def _prepare_upload(self, project: Project) -> None:
+        releases = project.dependencies.releases
+        self._hub.allow_wheels([(one.name, wheel.url, wheel.sha256) for one in releases for wheel in one.wheels])

@@ -1,0 +1,124 @@
+"""A process that runs calls in the caller's own directory, which its host shares, and without a sandbox."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import re
+import sys
+from collections.abc import Callable, Iterator
+from importlib.machinery import SourceFileLoader
+from pathlib import Path
+from typing import Any, Final
+
+from swarm.content.layout import Layout, find_root
+from swarm.errors import ConfigurationError
+from swarm.functions.wrappers import find_caller
+
+__all__: list[str] = []
+
+#: A worker sets this for such a process, to a JSON list of the ``directory`` and ``records`` of ``InPlace``.
+IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
+_NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
+#: The audit events that destroy a file, and the position of its path among their arguments.
+_DESTROYERS: Final = {"open": 0, "os.remove": 0, "os.rename": 1, "os.truncate": 0, "shutil.rmtree": 0}
+_COMMANDS: Final = frozenset({"os.system", "subprocess.Popen"})
+
+
+class InPlace:
+    """The files of this process.
+
+    Args:
+        layout: The program's paths.
+        code: The directory with the program's modules, as it has imported them.
+
+    Attributes:
+        records: The file in which a witness records the calls' effects.
+    """
+
+    def __init__(self, layout: Layout, code: Path) -> None:
+        directory, records = json.loads(os.environ.pop(IN_PLACE_VARIABLE))
+        self.layout: Final = layout
+        self.records: Final = os.fsencode(records)
+        self._copies: Final = {
+            os.path.join(root, name): str(code / name) for root, names in layout.code.items() for name in names
+        }
+        self._mounts: Final = _read_mounts()
+        self._shared_mount: Final = self._find_mount(directory)
+        self._is_fork: Callable[[], bool] | None = None
+        os.chdir(layout.directory)
+        sys.path[:] = [*layout.search_path, *(entry for entry in sys.path if entry not in layout.search_path)]
+        self._import_copies()
+
+    def is_shared(self, path: str) -> bool:
+        """Return whether the caller presumably sees a path: it is on the verified file system, or on a remote one."""
+        mount = self._find_mount(os.path.dirname(os.path.abspath(path)))
+        return mount == self._shared_mount or _NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
+
+    @contextlib.contextmanager
+    def protect_files(self, is_fork: Callable[[], bool]) -> Iterator[None]:
+        """Keep imports from repeating what would destroy the program's files. A fork would not import again."""
+        self._install_hook()
+        self._is_fork = is_fork
+        try:
+            yield
+        finally:
+            self._is_fork = None
+
+    @functools.cache  # noqa: B019 -- a process has one instance
+    def _find_mount(self, directory: str) -> str:
+        return find_root(os.path.realpath(directory), self._mounts) or ""
+
+    def _import_copies(self) -> None:
+        """Import modules from their own paths, but with the code that was sent. The user may edit them meanwhile."""
+        get_data = SourceFileLoader.get_data
+        path_stats = SourceFileLoader.path_stats
+
+        def get_sent_data(loader: SourceFileLoader, path: str) -> bytes:
+            return get_data(loader, self._copies.get(path, path) if path.endswith(".py") else path)
+
+        def stat_unless_sent(loader: SourceFileLoader, path: str) -> Any:
+            if path in self._copies:
+                raise OSError  # the loader then neither reads nor writes bytecode
+            return path_stats(loader, path)
+
+        SourceFileLoader.get_data = get_sent_data  # type: ignore[method-assign, assignment]
+        SourceFileLoader.path_stats = stat_unless_sent  # type: ignore[method-assign, assignment]
+
+    @functools.cache  # noqa: B019 -- a process has one instance
+    def _install_hook(self) -> None:
+        def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
+            if self._is_fork is not None and (event in _DESTROYERS or event in _COMMANDS) and self._is_fork():
+                self._check(event, args)
+
+        sys.addaudithook(audit)
+
+    def _check(self, event: str, args: tuple[Any, ...]) -> None:
+        if event in _COMMANDS:
+            caller = find_caller()
+            if caller is not None and caller.f_code.co_filename in self._copies:
+                _refuse("run a command")
+            return
+        target = args[_DESTROYERS[event]]
+        if isinstance(target, int) or (event == "open" and not args[2] & os.O_TRUNC):
+            return
+        path = os.path.abspath(os.fsdecode(target))
+        is_cache = "/__pycache__/" in path or "/." in path.removeprefix(self.layout.directory)
+        if not is_cache and self.is_shared(path) and not path.startswith("/dev/") and os.path.lexists(path):
+            _refuse(f"replace {os.path.relpath(path)}")
+
+
+def _refuse(action: str) -> None:
+    raise ConfigurationError(
+        f"importing the program's modules again would {action}",
+        hint="Move that statement into a function, and call it from the script.",
+    )
+
+
+def _read_mounts() -> dict[str, str]:
+    """Return the type of each mount point, inner ones first. The root directory's is the empty string."""
+    rows = [line.split() for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).splitlines()]
+    types = {row[1].replace("\\040", " ").rstrip("/"): row[2] for row in rows}
+    return dict(sorted(types.items(), reverse=True))

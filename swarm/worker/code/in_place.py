@@ -1,0 +1,67 @@
+"""The worker's end of a child that runs calls in place. See ``swarm.functions.in_place``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path, PurePath
+from typing import Final
+
+import msgspec
+
+from swarm.content.layout import LAYOUT_FILE, Layout
+from swarm.functions.in_place import IN_PLACE_VARIABLE
+from swarm.functions.interpreter import Interpreter
+from swarm.worker.code.environments import Environment
+from swarm.worker.code.process import GuestProcess
+from swarm.worker.code.pythons import list_runtime
+from swarm.worker.code.relay import RelayCapture
+
+__all__: list[str] = []
+
+
+class Program(msgspec.Struct, frozen=True):
+    """The content of the file that ``--in-place`` names.
+
+    Attributes:
+        python: The program's interpreter, which has the same version as the worker's.
+        variables: The environment of its calls.
+        directory: A directory that this host shares with the program's.
+        records: The file to which calls append their records.
+    """
+
+    python: str
+    variables: dict[str, str]
+    directory: str
+    records: str
+
+
+def read_program(path: Path) -> Program:
+    return msgspec.convert(json.loads(path.read_bytes()), Program)  # msgspec refuses text that is not UTF-8
+
+
+class InPlaceProcess(GuestProcess):
+    """A child with the program's own interpreter and variables."""
+
+    def __init__(
+        self,
+        program: Program,
+        layout: Layout,
+        directory: Path,
+        variables: Mapping[str, str],
+        capture: RelayCapture | None,
+    ) -> None:
+        self._program: Final = program
+        (directory / LAYOUT_FILE).write_bytes(layout.encode())
+        paths = json.dumps([program.directory, program.records])
+        super().__init__(directory, None, {**variables, IN_PLACE_VARIABLE: paths}, capture)
+
+    def _lay_out(self, _environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
+        runtime = self._own_directory / "runtime"  # the worker's other packages must stay out of the program's sight
+        runtime.mkdir()
+        for source in list_runtime():
+            (runtime / source.name).symlink_to(source)
+        return self._own_directory, Interpreter((self._program.python,), (str(runtime),)), self._program.variables
+
+    def prepare_directory(self) -> None:
+        """Return no directory for a call. Its temporary files stay, as they would in a standard pool."""
