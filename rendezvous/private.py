@@ -14,7 +14,7 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -92,6 +92,9 @@ class _Root:
 
     def count_processes(self, label: str) -> int:
         return self._api.result().count_processes(label)
+
+    def list_addresses(self, label: str) -> Sequence[str]:
+        return self._api.result().list_addresses(label)
 
     async def remove_worker(self, label: str) -> int:
         return await (await self._get_api()).remove_worker(label)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from rendezvous import root
 from rendezvous.api.app import build_app
@@ -40,6 +41,7 @@ _COMMON_PATHS: Final = ("/settings", "/v1/enrolments", "/v1/uploads/{id}")
 _OUTGOING_PATHS: Final = ("/v1/peer", "/v1/robots", "/v1/tasks/{id}/session")
 #: A worker's first start may compile all of its modules on a slow disk.
 _INVITE_S: Final = 3600.0
+_LOOPBACK_PREFIXES: Final = ("/ip4/127.", "/ip6/::1/")
 _CHECK_INTERVAL_S: Final = 0.5
 _UNLOCK_INTERVAL_S: Final = 0.05
 #: A program's unfinished jobs are among its latest.
@@ -64,6 +66,11 @@ class HostsApi:
         if worker is None or not self._server.fleet.is_live(worker) or worker.facts.resources is None:
             return 0
         return worker.facts.resources.cores
+
+    def list_addresses(self, label: str) -> list[str]:
+        worker = self._find(label)
+        addresses = () if worker is None or worker.hello is None else worker.hello.addrs
+        return [address for address in addresses if not address.startswith(_LOOPBACK_PREFIXES)] or list(addresses)
 
     async def remove_worker(self, label: str) -> int:
         worker = self._find(label)
@@ -138,11 +145,24 @@ def _build_app(resources: root.RootResources, hub: Hub) -> web.Application:
             return web.FileResponse(path)
         raise web.HTTPNotFound
 
+    async def send_archive(request: web.Request) -> web.StreamResponse:
+        if path := await hub.peers.fetch_archive(request.match_info["name"]):
+            return web.FileResponse(path, headers={"Content-Type": "application/octet-stream"})
+        raise web.HTTPNotFound
+
+    @web.middleware
+    async def pace_inputs(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if "block" in request.match_info:
+            await hub.peers.admit_block(request.match_info["cid"])
+        return await handler(request)
+
     server = resources.server
     app = build_app(server, filter(is_for_hosts, ROUTES))
     add_ipfs_routes(app, server.store, authenticate=is_worker(server.keys))
     app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
     app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)
+    app.router.add_get("/archives/{name}", send_archive, allow_head=False)
+    app.middlewares.append(pace_inputs)
     return app
 
 

@@ -23,6 +23,8 @@ LAYOUT_LABEL: Final = "sandbox:files"
 CODE_LAYER: Final = "/.swarm/code"
 SNAPSHOT_LAYER: Final = "/.swarm/snapshot"
 UPPER_LAYER: Final = "/.swarm/upper"
+#: Without a sandbox, this variable may name a directory that stands for the root, and has links to the lower layers.
+PREFIX_VARIABLE: Final = "SWARM_LAYOUT_PREFIX"
 #: A sandbox needs these directories for itself.
 RESERVED_PATHS: Final = ("/.swarm", "/dev", "/environment", "/proc", "/runtime", "/swarm", "/sys")
 #: It bounds the directories that a worker creates.
@@ -79,6 +81,22 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
         if link := find_root(path, self.links):
             return self.links[link] + path.removeprefix(link)
         return path
+
+    def relocate(self, prefix: str) -> Layout:
+        """Return the layout that a worker reproduces below a directory."""
+
+        def move(path: str) -> str:
+            return (prefix + path).rstrip("/") or "/"
+
+        return msgspec.structs.replace(
+            self,
+            directory=move(self.directory),
+            home=move(self.home),
+            shared=tuple(map(move, self.shared)),
+            empty=tuple(map(move, self.empty)),
+            links={move(link): move(target) for link, target in self.links.items()},
+            code={move(root): names for root, names in self.code.items()},
+        )
 
     def encode(self) -> bytes:
         return json.dumps(msgspec.structs.asdict(self)).encode()  # msgspec refuses names that are not UTF-8

@@ -19,7 +19,7 @@ from typing import Any, Final, NoReturn
 
 import swarm
 from swarm._compat.importer import MovedLoader
-from swarm.content.layout import read_layout
+from swarm.content.layout import PREFIX_VARIABLE, read_layout
 from swarm.errors import ConfigurationError
 from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
 from swarm.functions.view import View
@@ -79,8 +79,8 @@ def enter_bundle(directory: Path) -> None:
     if layout is not None and IN_PLACE_VARIABLE in os.environ:
         _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))
     elif layout is not None:
-        _views.append(View(layout))
-        sys.path[:0] = layout.code
+        _views.append(View(layout, os.environ.pop(PREFIX_VARIABLE, "")))
+        sys.path[:0] = _views[0].layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
         os.replace = posix.replace = _move_across_layers(os.replace)
     file = directory / ARGUMENTS_FILE

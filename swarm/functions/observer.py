@@ -102,14 +102,14 @@ class Observer:
         self._bundle: Final = f"{code.parent}/"
         self._home: Final = os.path.expanduser("~")
         #: A directory that only this process uses.
-        private = self._home if in_place is None else f"{code.parent}/home"
+        private = f"{code.parent}/home" if in_place or (view and view.prefix) else self._home
         self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else private)
         self._seen: Final[set[tuple[Kind, str]]] = set()
         self._new: list[tuple[Kind, str]] = []
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
-        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view else private}/.programs")
+        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view and not view.prefix else private}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
@@ -277,6 +277,8 @@ class Observer:
         for directory, name in ((tempfile.tempdir or os.environ.get("TMPDIR"), TEMPORARY), (self._home, HOME)):
             if directory and f"{path}/".startswith(f"{directory}/"):
                 return name + path.removeprefix(directory)
+        if self._view is not None:
+            path = path.removeprefix(self._view.prefix)
         return os.path.relpath(path, self._code) if f"{path}/".startswith(self._bundle) else path
 
     def _name_path(self, path: Any) -> str | None:

@@ -27,9 +27,11 @@ class UnsharedFiles:
 
     Args:
         upper: The directory below which everything appears that this process writes.
+        top: The directory that is searched. By default, it is the root.
     """
 
-    def __init__(self, layout: Layout, upper: str) -> None:
+    def __init__(self, layout: Layout, upper: str, top: str = "") -> None:
+        self._top: Final = top
         self._layout: Final = layout
         self._upper: Final = upper
         self._temporary: Final = os.environ["TMPDIR"]
@@ -86,7 +88,7 @@ class UnsharedFiles:
 
     def _walk(self, *, known: Collection[str] = (), with_scratch: bool = False) -> Iterator[tuple[str, os.stat_result]]:
         scratch = {self._temporary, tempfile.tempdir, *_list_scratch_variables()}
-        pending = [""]
+        pending = [self._top]
         while pending:
             directory = pending.pop()
             for entry in _list_directory(self._upper + directory or "/"):

@@ -67,14 +67,21 @@ class _Access(enum.Flag):
 class View:
     """The files of this process.
 
+    Args:
+        layout: The caller's paths.
+        prefix: Without a sandbox, the directory below which they are reproduced. Only relative paths then lead to
+            them. All paths have the prefix, except in the layers and in what goes to and from the caller.
+
     Attributes:
         is_importing: The program's modules are being imported.
         is_program_running: The program's code is running, and not this class, which reads files too.
         on_first_import: Called once, when those have been imported, and before any call.
     """
 
-    def __init__(self, layout: Layout) -> None:
-        self.layout: Final = layout
+    def __init__(self, layout: Layout, prefix: str = "") -> None:
+        self.layout: Final = layout.relocate(prefix)
+        self.prefix: Final = prefix
+        self._layers: Final = [os.path.realpath(prefix + layer) for layer in _LOWER_LAYERS]
         self.is_importing = False
         self.on_first_import: Callable[[], None] | None = None
         #: The directory below which everything appears that this process writes.
@@ -96,7 +103,7 @@ class View:
         self._databases: Final[set[str]] = set()
         self._lay_out()
         self._stamps = self._list_upper()
-        self._unshared: Final = UnsharedFiles(layout, self._upper)
+        self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)
         self._reported_count = 0
         if layout.shared:
             sys.addaudithook(self._audit)
@@ -109,7 +116,7 @@ class View:
         """Show the snapshot with these updates."""
         if list(updates) == list(self._updates):
             return
-        self._updates = {update: self._updates.get(update) or _read_update(update) for update in updates}
+        self._updates = {update: self._updates.get(update) or self._receive(update) for update in updates}
         earlier = self._overrides
         self._overrides = {one.entry.path: one for part in (self._initialized, *self._updates.values()) for one in part}
         self._restore({path for path, _ in earlier.items() ^ self._overrides.items()})
@@ -137,7 +144,7 @@ class View:
             return []
         paths = self._unshared.take_outputs()
         if paths and self.layout.shared and self.layout.accepts_unshared:
-            names = b"\0".join(map(os.fsencode, paths))
+            names = b"\0".join(map(self._encode, paths))
             entry = Entry(os.fsencode(UPPER_LAYER), Action.UNSHARED, len(names))
             with contextlib.suppress(OSError):  # the call has filled the memory, and its changes matter more
                 self._save([Stored(entry, io.BytesIO(names))], 0, 0)
@@ -179,9 +186,21 @@ class View:
 
     def take_reads(self) -> list[str]:
         """Return the shared files that calls have tried to read since the last call of this method."""
-        paths = list(self._read)
+        paths = [path.removeprefix(self.prefix) for path in self._read]
         self._read.clear()
         return paths
+
+    def _receive(self, update: bytes | Path) -> list[Stored]:
+        return list(map(self._add_prefix, _read_update(update)))
+
+    def _add_prefix(self, stored: Stored) -> Stored:
+        if not self.prefix:
+            return stored
+        return stored._replace(entry=replace(stored.entry, raw_path=os.fsencode(self.prefix + stored.entry.path)))
+
+    def _encode(self, path: str) -> bytes:
+        """Return the caller's form of a path."""
+        return os.fsencode(path.removeprefix(self.prefix))
 
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
         try:
@@ -216,8 +235,8 @@ class View:
 
     def _lay_out(self) -> None:
         if not self._upper:
-            for layer in filter(os.path.isdir, _LOWER_LAYERS):
-                _copy_layer(layer)
+            for layer in filter(os.path.isdir, self._layers):
+                _copy_layer(layer, self.prefix)
         for link, target in self.layout.links.items():
             os.makedirs(os.path.dirname(link), exist_ok=True)
             if not os.path.lexists(link):
@@ -268,8 +287,8 @@ class View:
         paths = {path for path, _ in stamps.items() ^ self._stamps.items()}
         paths.update(root for root in self.layout.shared if not os.path.lexists(root))  # a parent may have gone
         for path in [path for path in paths if self._hides_lower_layers(path)]:
-            for layer in _LOWER_LAYERS:
-                paths.update(_list_stamps(layer, [path]))
+            for layer in self._layers:
+                paths.update(self.prefix + one for one in _list_stamps(layer, [path.removeprefix(self.prefix)]))
         self._find_open(stamps)
         # Writing to a memory map does not always change the time.
         written = {path for path, access in self._accesses.items() if _Access.WRITE in access}
@@ -296,7 +315,10 @@ class View:
     def _find_original(self, path: str) -> Stored | None:
         if stored := self._overrides.get(path):
             return None if stored.entry.action is Action.DELETE else stored
-        return find_entry(path, CODE_LAYER) or find_entry(path, SNAPSHOT_LAYER)
+        for layer in self._layers:
+            if stored := find_entry(path.removeprefix(self.prefix), layer):
+                return self._add_prefix(stored)
+        return None
 
     def _describe(self, path: str) -> Iterator[Stored]:
         """Yield the changes that lead from a path's original to its present state."""
@@ -323,7 +345,7 @@ class View:
         try:
             with open(self._changes_file, "ab" if start else "wb") as archive:
                 for change in changes:
-                    entry = replace(change.entry, call=call)
+                    entry = replace(change.entry, raw_path=self._encode(change.entry.path), call=call)
                     if started_ns <= entry.modified_ns <= time.time_ns():
                         entry = replace(entry, modified_ns=0)
                     change._replace(entry=entry).write_to(archive)
@@ -442,10 +464,10 @@ def _read_update(update: bytes | Path) -> list[Stored]:
         return [stored._replace(source=str(update)) for stored in read_archive(archive, MAX_CHANGES)]
 
 
-def _copy_layer(layer: str) -> None:
+def _copy_layer(layer: str, prefix: str) -> None:
     for path in sorted(_list_stamps(layer, [""])):
-        if path and not os.path.lexists(path):
-            _replace(path, None, find_entry(path, layer))
+        if path and not os.path.lexists(prefix + path):
+            _replace(prefix + path, None, find_entry(path, layer))
 
 
 def _list_stamps(layer: str, roots: Iterable[str], is_skipped: Callable[[str], bool] = lambda _: False) -> Stamps:

@@ -60,7 +60,7 @@ async def open_executors(
 
             directory = settings.data.expanduser().resolve() / CHILDREN_DIRECTORY
             general[CODE_KIND] = CodeExecutor(
-                children, sandbox, settings.code_senders, directory, environment, in_place=settings.in_place
+                children, sandbox, settings.code_senders, directory, environment, agent=settings.agent
             )
             say(_describe_consent(settings, sandbox))
         plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls

@@ -7,6 +7,7 @@ worker module loads ``swarm.peer``.
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import importlib
 import re
@@ -170,11 +171,6 @@ async def run_peer(
         machine.announced(announcement, clock())
         wake.notify()
 
-    def opened(peer: Peer) -> None:
-        machine.hello = msgspec.structs.replace(machine.hello, addrs=peer.addrs[:MAX_ADDRS])
-        machine.reconnected()
-        wake.notify()
-
     def on_peers(peers: Peers) -> None:
         transports = handle.peer.describe_transports() if handle.peer is not None else {}
         machine.network.peers = peers
@@ -188,10 +184,16 @@ async def run_peer(
             storage,
             root=lambda: api.settings.peer,
             on_announcement=on_announcement,
-            opened=opened,
+            opened=functools.partial(report_addresses, machine, wake),
             on_peers=on_peers,
             root_url=lambda: api.url,
         )
+
+
+def report_addresses(machine: StateMachine, wake: Wake, peer: Peer) -> None:
+    machine.hello = msgspec.structs.replace(machine.hello, addrs=peer.addrs[:MAX_ADDRS])
+    machine.reconnected()
+    wake.notify()
 
 
 async def _watch_peers(peer: Peer, on_peers: Callable[[Peers], None]) -> None:

@@ -48,6 +48,7 @@ from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.idle_jobs import IdleJobReporter
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
+from swarm.worker.introductions import run_introduced_peer
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions
@@ -63,7 +64,7 @@ from swarm.worker.outbox.ipfs_address import open_uploader, send_blocks, send_bu
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.outbox.upload import Uploads, referenced_cids
-from swarm.worker.p2p import PeerHandle, find_root_urls, run_peer
+from swarm.worker.p2p import PeerHandle, find_root_urls, report_addresses, run_peer
 from swarm.worker.payee import Payee
 from swarm.worker.preparations import PreparationReporter, Preparations
 from swarm.worker.rendering import open_shared_browser
@@ -438,6 +439,9 @@ async def work(
             nursery.start_soon(
                 partial(run_peer, p2p, settings, means, machine, storage, counters=counters, wake=wake, clock=clock)
             )
+        elif settings.agent is not None:
+            opened = partial(report_addresses, machine, wake)
+            nursery.start_soon(run_introduced_peer, p2p, settings.agent, identity, storage, opened)
         nursery.start_soon(payee.watch_collateral)
         if reporter is not None:
             source = StatusSource(

@@ -309,8 +309,8 @@ class WorkerSettings:
         parse=count(1, MAX_SLOTS),
         unit="all",
     )
-    in_place: Path | None = setting(
-        "file that describes the program in whose directory sent code runs", default=None, parse=directory, hidden=True
+    agent: Path | None = setting(
+        "directory of the agent that swarm python --on has started", default=None, parse=directory, hidden=True
     )
 
     def build_filter(self) -> TaskFilter | None:

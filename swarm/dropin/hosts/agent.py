@@ -50,7 +50,8 @@ def main() -> None:
     os.dup2(2, 1)  # other output would break the link
     with open_workspace() as workspace:
         os.write(pipes[1], f"{greeting}\n".encode())
-        asyncio.run(_Agent(workspace).run(*pipes))
+        asyncio.new_event_loop().run_until_complete(_Agent(workspace).run(*pipes))
+    os._exit(0)  # a thread may still be waiting for a download
 
 
 class _Agent:
@@ -91,10 +92,11 @@ class _Agent:
         variables = _list_worker_variables(index_url=self._listen(lambda connection: _serve_index(connection, url)))
         variables["TMPDIR"] = str(self._workspace / "tmp")
         os.mkdir(variables["TMPDIR"])
-        options = [f"--data={self._workspace / 'worker'}", *_WORKER_OPTIONS, *settings["options"]]
+        options = [f"--agent={self._workspace}", f"--data={self._workspace / 'worker'}", *_WORKER_OPTIONS]
+        options += settings["options"]
         if settings["python"] is not None:
             os.umask(settings["umask"])
-            options.append(f"--in-place={self._describe_program(settings)}")
+            self._describe_program(settings)
         if settings["sandbox"] is None:
             options.append("--sandbox=off")
         else:
@@ -115,14 +117,30 @@ class _Agent:
         link = (await self._messages.get())["link"].replace(ROOT_URL, url)
         self._worker.stdin.write(f"{link}\n".encode())  # an argument would be visible to other users
         self._worker.stdin.close()
+        while True:
+            await self._introduce(await self._messages.get(), url)
 
-    def _describe_program(self, settings: Mapping[str, Any]) -> Path:
-        """Write the ``swarm.content.in_place.InPlace`` for the worker."""
+    async def _introduce(self, message: Mapping[str, Any], url: str) -> None:
+        """Install libp2p, and write a ``swarm.worker.introductions.Introductions``."""
+        from swarm.dropin.hosts.index import install_archive
+
+        try:
+            packages = await asyncio.to_thread(install_archive, message["archive"], url)
+        except OSError as exc:
+            self._link.send_message(no_peer=str(exc))
+            return
+        fields = {"key": message["key"], "packages": str(packages), "addresses": message["addresses"]}
+        self._write_for_worker("introductions.json", fields)
+
+    def _describe_program(self, settings: Mapping[str, Any]) -> None:
+        """Write a ``swarm.worker.code.in_place.Program``."""
         variables = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
         fields = {"python": settings["python"], "directory": settings["directory"], "variables": variables}
-        path = self._workspace / "in-place.json"
-        path.write_text(json.dumps({**fields, "records": str(self._records_path)}))
-        return path
+        self._write_for_worker("in-place.json", {**fields, "records": str(self._records_path)})
+
+    def _write_for_worker(self, name: str, fields: Mapping[str, object]) -> None:
+        (self._workspace / "new").write_text(json.dumps(fields))
+        (self._workspace / "new").rename(self._workspace / name)
 
     def _listen(self, serve: Callable[[socket.socket], object]) -> str:
         """Serve this user's connections to a new port on loopback, and return its URL."""

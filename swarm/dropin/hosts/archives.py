@@ -32,7 +32,7 @@ else:
 
 __all__: list[str] = []
 
-#: What a worker for functions imports. One of each pair of alternatives is installed, depending on Python's version.
+#: What a worker for functions imports.
 WORKER_PACKAGES: Final = (
     *("ada-url", "anyio", "attrs", "backports-zstd", "base58", "brotli", "cachetools", "certifi", "cffi"),
     *("charset-normalizer", "click", "cloudpickle", "coincurve", "cryptography", "eth-hash", "h11", "httpcore"),
@@ -40,6 +40,13 @@ WORKER_PACKAGES: Final = (
     *("packaging", "pathspec", "protego", "psutil", "pycparser", "pycryptodome", "requests", "sniffio"),
     *("sortedcontainers", "structlog", "trio", "trio-websocket", "typing-extensions", "urllib3", "uv", "varint"),
     *("w3lib", "wsproto"),
+)
+#: What its peer imports beside those.
+PEER_PACKAGES: Final = (
+    *("aioquic", "async-generator", "blake3", "cbor2", "dnspython", "fastecdsa", "libp2p", "miniupnpc", "mmh3"),
+    *("morphys", "noiseprotocol", "prometheus-client", "protobuf", "py-cid", "py-multibase", "py-multicodec"),
+    *("py-multihash", "pylsqpack", "pynacl", "pyopenssl", "python-baseconv", "service-identity", "trio-typing"),
+    *("websockets", "zeroconf"),
 )
 #: conda-forge builds bubblewrap for glibc 2.17 and later, and it finds its library in any directory.
 _SANDBOX_CHANNEL: Final = "https://conda.anaconda.org/conda-forge/linux-64"
@@ -51,6 +58,12 @@ _SANDBOX_FILES: Final = re.compile(r"bin/bwrap|lib/libcap\.so.*")
 #: The minor versions of glibc for which uv knows a platform, and the older names of some.
 _UV_GLIBCS: Final = (17, 28, *range(31, 41))
 _LEGACY_PLATFORMS: Final = {5: "manylinux1", 12: "manylinux2010", 17: "manylinux2014"}
+#: Python 3.14 has the first built in, and the second has no wheel for it. Its slower replacement needs the others.
+_BEFORE_3_14: Final = ("backports-zstd", "coincurve")
+_FROM_3_14: Final = (
+    *("annotated-types", "cytoolz", "eth-keys", "eth-typing", "eth-utils", "pydantic", "pydantic-core", "toolz"),
+    "typing-inspection",
+)
 _TOP: Final = "files"
 
 
@@ -103,7 +116,19 @@ def describe_python(version: str, platform: Platform) -> Archive:
     return Archive(name, f"Python {version}", functools.partial(_download_python, version, platform))
 
 
-def describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
+def describe_worker(python: str, platform: Platform) -> list[Archive]:
+    """Return a worker for functions: this project's modules, and the packages that those need."""
+    names = list(WORKER_PACKAGES)
+    if python == "3.14":
+        names = [*(name for name in names if name not in _BEFORE_3_14), *_FROM_3_14]
+    return [_describe_project(), _describe_packages(names, "the worker", python, platform)]
+
+
+def describe_peer(python: str, platform: Platform) -> Archive | None:
+    return None if python == "3.14" else _describe_packages(PEER_PACKAGES, "libp2p", python, platform)
+
+
+def _describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
     """Return some of this project's dependencies, in the versions that it has here."""
     installed = list_installed()
     versions = {name: installed[name].version for name in names if name in installed}
@@ -112,7 +137,7 @@ def describe_packages(names: Sequence[str], title: str, python: str, platform: P
 
 
 @functools.cache
-def describe_project() -> Archive:
+def _describe_project() -> Archive:
     package = locate_module("swarm")
     files = [path for path in sorted(package.rglob("*")) if path.is_file() and "__pycache__" not in path.parts]
     files = [path for path in files if path.relative_to(package).parts[0] != "crawler"]

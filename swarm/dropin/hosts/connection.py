@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from swarm.dropin.hosts.commands import build_command
 from swarm.dropin.hosts.effects import Effects
 from swarm.dropin.hosts.link import Link, LinkLost
+from swarm.dropin.hosts.peers import Member
 from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup
 from swarm.dropin.hosts.shell import HostError, Shell
@@ -139,7 +140,7 @@ class Connection:
     async def _serve(self, shell: Shell, plan: Plan, label: str, effects: Effects) -> None:
         link = Link(
             shell.pipes,
-            lambda _: None,
+            lambda message: self._hub.peers.note_failure(label, str(message.get("no_peer"))[:200]),
             connect=self._hub.root.connect,
             on_records=effects.add if plan.python is not None else lambda _: None,
         )
@@ -158,9 +159,12 @@ class Connection:
             await link.run()
         finally:
             admitting.cancel()
+            self._hub.peers.members.pop(label, None)
 
     async def _admit(self, link: Link, plan: Plan, label: str) -> None:
         link.send_message(link=await self._hub.root.invite())
+        if plan.peer_archive is not None:
+            self._hub.peers.members[label] = Member(link, plan.peer_archive)
         while not (processes := self._hub.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
         self._has_worked = True

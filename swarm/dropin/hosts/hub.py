@@ -19,6 +19,7 @@ from swarm.dropin.hosts.commands import write_askpass
 from swarm.dropin.hosts.connection import Connection, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
 from swarm.dropin.hosts.link import Socket
+from swarm.dropin.hosts.peers import Peers
 from swarm.dropin.hosts.setup import Supplies
 from swarm.dropin.hosts.shell import HostError
 from swarm.dropin.hosts.start import Program
@@ -50,6 +51,9 @@ class Root(Protocol):
     def count_processes(self, label: str) -> int:
         """Return the number of a worker's processes, or 0 if it has not joined."""
 
+    def list_addresses(self, label: str) -> Sequence[str]:
+        """Return the multiaddrs of a worker's peer, if it has one."""
+
     async def remove_worker(self, label: str) -> int:
         """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
 
@@ -69,6 +73,7 @@ class Hub:
         self.root: Final = root
         self.grants: Final = program.grants
         self.supplies: Final = Supplies(program.python)
+        self.peers: Final = Peers(root.list_addresses, self.supplies.build, self.say_once)
         self.umask: Final = os.umask(0o077)
         os.umask(self.umask)
         self.journal: str | None = None
@@ -94,7 +99,7 @@ class Hub:
             async with asyncio.TaskGroup() as group:
                 for connection in self._connections:
                     group.create_task(self._supervise(connection))
-                await asyncio.Event().wait()
+                await self.peers.run()
 
     def list_wheels(self, package: str) -> dict[str, str]:
         """Return the names of a package's allowed wheels, by their hashes."""

@@ -1,4 +1,4 @@
-"""The package index of a host's worker. It has only the wheels that the hub allows, and caches them in the home."""
+"""A host's downloads from its hub, which are cached in the home directory, and the package index of its worker."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ import os
 import re
 import shutil
 import socket
+import subprocess
 import tempfile
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final
@@ -26,7 +28,7 @@ __all__: list[str] = []
 _LISTING: Final = re.compile(r"/simple/([a-z0-9-]+)/")
 _WHEEL: Final = re.compile(r"/files/([0-9a-f]{64})/[^/]+")
 #: The owner's proxy cannot reach the agent's port.
-OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+_OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 def serve_connection(connection: socket.socket, hub_url: str) -> None:
@@ -35,21 +37,40 @@ def serve_connection(connection: socket.socket, hub_url: str) -> None:
         _Handler(connection, ("", 0), hub_url)  # type: ignore[arg-type]
 
 
-def fetch_once(url: str, path: Path) -> None:
-    """Download a file into the cache, unless it is there, or another host with this home is downloading it."""
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+def install_archive(name: str, hub_url: str) -> Path:
+    """Return the directory with one of the hub's archives."""
+
+    def unpack(directory: Path) -> Path:
+        _download(f"{hub_url}/archives/{name}", directory / "archive")
+        done = subprocess.run(["tar", "-xzof", "archive"], cwd=directory, capture_output=True, check=False)
+        if done.returncode:
+            raise OSError(os.fsdecode(done.stderr).partition("\n")[0])
+        return directory / "files"
+
+    return _ensure_cached(name, unpack)
+
+
+def _ensure_cached(name: str, create: Callable[[Path], Path]) -> Path:
+    """Return an entry of the cache. If it is missing, one of the hosts with this home creates it in a new directory."""
+    path = locate_cache() / name
     with path.with_suffix(".lock").open("w") as lock:
-        with contextlib.suppress(OSError):  # the file system has no locks, so each host downloads it
+        with contextlib.suppress(OSError):  # the file system has no locks, so each host creates it
             fcntl.flock(lock, fcntl.LOCK_EX)
-        if path.exists():
-            path.touch()
-            return
-        with tempfile.TemporaryDirectory(dir=path.parent) as temporary, OPENER.open(url) as response:
-            with Path(temporary, path.name).open("wb") as file:
-                shutil.copyfileobj(response, file)
-            if response.length:
-                raise ConnectionError("the download was cut off")
-            Path(temporary, path.name).rename(path)
+        if not path.exists():
+            with tempfile.TemporaryDirectory(dir=path.parent) as temporary:
+                created = create(Path(temporary))
+                if not path.exists():
+                    created.rename(path)
+    os.utime(path)
+    return path
+
+
+def _download(url: str, path: Path) -> Path:
+    with _OPENER.open(url) as response, path.open("wb") as file:
+        shutil.copyfileobj(response, file)
+        if response.length:
+            raise ConnectionError("the download was cut off")
+    return path
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
@@ -74,7 +95,7 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         pass
 
     def _send_listing(self, name: str) -> None:
-        with OPENER.open(f"{self.server}/packages/{name}") as response:
+        with _OPENER.open(f"{self.server}/packages/{name}") as response:
             wheels: dict[str, str] = json.load(response)
         links = (
             f'<a href="/files/{sha256}/{quote(file)}#sha256={sha256}">{html.escape(file)}</a>\n'
@@ -85,12 +106,12 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(page)
 
     def _send_wheel(self, sha256: str) -> None:
-        path = locate_cache() / f"wheel-{sha256}"
+        url = f"{self.server}/wheels/{sha256}"
         try:
-            fetch_once(f"{self.server}/wheels/{sha256}", path)
+            path = _ensure_cached(f"wheel-{sha256}", lambda directory: _download(url, directory / "wheel"))
         except OSError as exc:
             if exc.errno is not None:
-                os.write(2, f"cannot save a package in {path.parent}: {exc.strerror}\n".encode())
+                os.write(2, f"cannot save a package in {locate_cache()}: {exc.strerror}\n".encode())
             raise
         with path.open("rb") as file:
             self._send_head("application/octet-stream", path.stat().st_size)

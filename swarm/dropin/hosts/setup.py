@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from swarm.dropin.hosts import archives, sameness
 from swarm.dropin.hosts.archives import Archive, Platform
 from swarm.dropin.hosts.client import get_own_installation
-from swarm.dropin.hosts.sameness import Environment
 from swarm.dropin.hosts.shell import HostError, Shell
 from swarm.formatting.counts import list_names
 from swarm.formatting.sizes import format_bytes
@@ -44,13 +43,14 @@ class Plan(NamedTuple):
         python: The program's interpreter if calls run in place, and otherwise None.
         sandbox: The path of bubblewrap, if calls can be isolated.
         sandbox_problem: Otherwise, the reason, unless they run in place.
+        peer_archive: What the worker needs to exchange inputs. One that runs calls in place has few inputs.
     """
 
     command: str
-    platform: Platform
     python: str | None = None
     sandbox: str | None = None
     sandbox_problem: str = ""
+    peer_archive: Archive | None = None
 
 
 class Supplies:
@@ -99,16 +99,16 @@ class Setup:
         if project.version == program.version and await sameness.has_environment(self._shell, description, project):
             command = shlex.join(installation.build_command(_AGENT))
         else:
-            parts = _list_worker_archives(program, platform)
+            parts = archives.describe_worker(program.version, platform)
             await self._install(parts)
             command = self._build_command(program.python, parts)
         await self._shell.run(sameness.export_variables())
-        return Plan(command, platform, python=program.python)
+        return Plan(command, python=program.python)
 
     async def prepare_sandbox(self) -> Plan:
         program = await asyncio.shield(self._supplies.program)
         platform = await self._read_platform()
-        parts = _list_worker_archives(program, platform)
+        parts = archives.describe_worker(program.version, platform)
         python = await self._find_python(program.version, [f"python{program.version}", "python3"])
         interpreter = archives.describe_python(program.version, platform)
         await self._install([interpreter, *parts] if python is None else parts)
@@ -117,10 +117,12 @@ class Setup:
         if python is None:
             hint = f"install Python {program.version} there, or set XDG_CACHE_HOME to a disk that allows programs"
             raise HostError(f"the Python in {self._cache} does not start", hint=hint)
+        peer_archive = archives.describe_peer(program.version, platform)
+        plan = Plan(self._build_command(python, parts), peer_archive=peer_archive)
         try:
-            return Plan(self._build_command(python, parts), platform, sandbox=await self._find_sandbox(platform))
+            return plan._replace(sandbox=await self._find_sandbox(platform))
         except _NoSandbox as exc:
-            return Plan(self._build_command(python, parts), platform, sandbox_problem=str(exc))
+            return plan._replace(sandbox_problem=str(exc))
 
     async def _read_platform(self) -> Platform:
         _, output = await self._shell.run(_DESCRIBE_SYSTEM)
@@ -197,11 +199,6 @@ class Setup:
 
 class _NoSandbox(Exception):
     """A host cannot isolate calls."""
-
-
-def _list_worker_archives(program: Environment, platform: Platform) -> list[Archive]:
-    packages = archives.describe_packages(archives.WORKER_PACKAGES, "the worker", program.version, platform)
-    return [archives.describe_project(), packages]
 
 
 def _describe_write_error(directory: str, output: str) -> HostError:

@@ -34,7 +34,7 @@ from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.in_place import InPlaceProcess, read_program
-from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers
+from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
@@ -61,7 +61,7 @@ class CodeExecutor(FunctionExecutor):
         senders: The requesters whose code the owner accepts, or none for all that the operator allows.
         directory: The parent of the children's directories.
         variables: The owner's environment variables.
-        in_place: The file of ``--in-place``.
+        agent: The directory of the agent that has started this worker for its own user, if one has.
     """
 
     def __init__(
@@ -72,15 +72,15 @@ class CodeExecutor(FunctionExecutor):
         directory: Path,
         variables: Mapping[str, str],
         *,
-        in_place: Path | None = None,
+        agent: Path | None = None,
     ) -> None:
         super().__init__(UNKNOWN_VERSION, children)
-        self._program: Final = None if in_place is None else read_program(in_place)
-        versions = list_versions(variables) if in_place is None else [OWN_PYTHON]
+        self._program: Final = None if agent is None else read_program(agent)
+        versions = list_versions(variables) if agent is None else [OWN_PYTHON]
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
-        if in_place is not None:
-            labels += (LAYOUT_LABEL, IN_PLACE_LABEL)
-        if sandbox is not None:
+        if self._program is not None:
+            labels += (IN_PLACE_LABEL,)
+        if sandbox is not None or agent is not None:
             labels += (LAYOUT_LABEL,)
         if sandbox is not None and NETWORK not in sandbox.grants:
             labels += (ISOLATED_LABEL,)
@@ -260,10 +260,14 @@ class CodeExecutor(FunctionExecutor):
             return InPlaceProcess(self._program, layout, directory, variables, capture)
         if environment is None:
             raise TaskFailed(Reason.SETUP_FAILED, "calls cannot run in place in a directory that workers reserve")
-        if self._sandbox is None:
-            return GuestProcess(directory, environment, variables, capture)
-        layers = None if layout is None else await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
-        return SandboxedProcess(self._sandbox, directory, environment, variables, capture, layers=layers)
+        layers = None
+        if layout is not None and LAYOUT_LABEL in self.family.labels:
+            layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
+        if self._sandbox is not None:
+            return SandboxedProcess(self._sandbox, directory, environment, variables, capture, layers=layers)
+        if layers is not None:
+            variables = {**variables, **link_layers(layers)}
+        return GuestProcess(directory, environment, variables, capture)
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs

@@ -21,7 +21,7 @@ __all__: list[str] = []
 
 
 class Program(msgspec.Struct, frozen=True):
-    """The content of the file that ``--in-place`` names.
+    """The program whose files this host shares.
 
     Attributes:
         python: The program's interpreter, which has the same version as the worker's.
@@ -36,7 +36,11 @@ class Program(msgspec.Struct, frozen=True):
     records: str
 
 
-def read_program(path: Path) -> Program:
+def read_program(agent: Path) -> Program | None:
+    """Return the program that an agent has described in its directory, if calls run in place."""
+    path = agent / "in-place.json"
+    if not path.exists():
+        return None
     return msgspec.convert(json.loads(path.read_bytes()), Program)  # msgspec refuses text that is not UTF-8
 
 

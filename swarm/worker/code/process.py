@@ -24,7 +24,7 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
-from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, SNAPSHOT_LAYER, Layout
+from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
 from swarm.functions.children import import_functions, receive_functions
@@ -155,6 +155,11 @@ class GuestProcess(ChildProcess):
                 _link(Path(os.fsdecode(path)), directory / link)
         self._inputs = wanted
 
+    async def finish_call(self, response: Response, tools: Tools) -> None:
+        if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
+            with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
+                await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
+
     def log_traceback(self, traceback: str) -> None:
         """Keep a requester's text out of the owner's terminal."""
 
@@ -242,9 +247,7 @@ class SandboxedProcess(GuestProcess):
 
     async def finish_call(self, response: Response, tools: Tools) -> None:
         self._has_many_files = response.is_crowded
-        if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
-            with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
-                await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
+        await super().finish_call(response, tools)
 
     def measure_memory(self) -> int:
         return read_resident_bytes(self.pid, f"/proc/self/fd/{self._root}") or 0
@@ -358,6 +361,15 @@ def create_layers(directory: Path, layout: Layout, snapshot: Path | None) -> Lay
     if snapshot is not None:
         lower[SNAPSHOT_LAYER] = snapshot
     return Layers(lower, mount_point, claimed)
+
+
+def link_layers(layers: Layers) -> dict[str, str]:
+    """Let an ordinary directory stand for a sandbox's root, and return the variable that tells a child so."""
+    for layer, source in layers.lower.items():
+        link = Path(f"{layers.mount_point}{layer}")
+        link.parent.mkdir(exist_ok=True)
+        link.symlink_to(source)
+    return {PREFIX_VARIABLE: str(layers.mount_point)}
 
 
 def _link(source: Path, target: Path) -> None:
