@@ -41,6 +41,9 @@ class Terminal:
             while chunk := os.read(self._controller, 65_536):
                 self._chunks.append(chunk)
 
+    def type(self, text):
+        os.write(self._controller, text.encode())
+
     def wait(self):
         code = self.process.wait(TEST_TIMEOUT_S)
         self._reader.join(TEST_TIMEOUT_S)

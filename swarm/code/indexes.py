@@ -66,7 +66,9 @@ class Indexes:
         with tempfile.NamedTemporaryFile("w", suffix=".toml", encoding="utf-8") as file:  # URLs may have passwords
             file.writelines(f"{name} = {_format_toml(value)}\n" for name, value in self._settings.items())
             file.flush()
-            command = [uv.find_uv_bin(), *arguments, f"--config-file={file.name}", "--quiet", "--color=never"]
+            command = [uv.find_uv_bin(), *arguments, f"--config-file={file.name}", "--color=never"]
+            if arguments[0] != "python":  # that command would not print its list
+                command.append("--quiet")
             done = subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", env=variables, check=False
             )

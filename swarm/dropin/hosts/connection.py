@@ -28,7 +28,7 @@ _QUIET_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 0.1
 #: The pauses before a place is tried again. It is given up when so many workers in a row have finished no call.
 _RETRY_DELAYS_S: Final = (0, 2, 5, 10, 30, 60, 120)
-_SHOWN_LINES: Final = 3
+_SHOWN_LINES: Final = 4
 _IN_PLACE_NOTICE: Final = (
     "Calls run in place on hosts that share this directory and environment. They run as you, without a sandbox, and "
     "nothing is copied."

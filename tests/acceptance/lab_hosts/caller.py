@@ -1,0 +1,67 @@
+"""The user of a lab, who runs programs in a directory of their own."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+from tests.acceptance.harness import PROJECT, command
+from tests.acceptance.lab_hosts.lab import Lab
+from tests.patience import TEST_TIMEOUT_S
+from tests.terminal import Terminal
+
+PROGRAMS = PROJECT / "tests/acceptance/programs/hosts"
+
+
+class Caller:
+    """A directory with the programs and some data, and a home for the swarm's state."""
+
+    def __init__(self, directory: Path, variables: Mapping[str, str] = {}, *, files: int = 12) -> None:
+        self.directory = directory / "work"
+        shutil.copytree(PROGRAMS, self.directory)
+        shutil.copy(PROJECT / "docs/examples/search.py", self.directory)
+        (self.directory / "data").mkdir()
+        for number in range(files):
+            (self.directory / f"data/{number:02}.txt").write_text(f"line {number}\n" * number)
+        self.variables = {
+            **variables,
+            "PATH": f"{Path(sys.executable).parent}:{variables.get('PATH', os.environ['PATH'])}",
+            **{f"XDG_{kind}_HOME": str(directory / kind.lower()) for kind in ("CONFIG", "DATA", "STATE")},
+        }
+
+    def run_plain(self, *arguments: str) -> tuple[str, dict[str, bytes]]:
+        """Return the output and the files of ``python``, and remove the files."""
+        done = subprocess.run([sys.executable, *arguments], cwd=self.directory, capture_output=True, check=True)
+        return done.stdout.decode().strip(), self.take_files()
+
+    def take_files(self) -> dict[str, bytes]:
+        files = {path.name: path.read_bytes() for path in self.directory.glob("out/*")}
+        shutil.rmtree(self.directory / "out", ignore_errors=True)
+        return files
+
+    @contextlib.contextmanager
+    def start(self, *arguments: str) -> Iterator[Terminal]:
+        """Run ``swarm python`` in a terminal of its own, which it can use for prompts."""
+        argv = ["setsid", "--ctty", "env", f"--chdir={self.directory}", *command("swarm"), "python", *arguments]
+        with Terminal(argv, {**self.variables, "PYTHONPATH": ""}) as terminal:
+            try:
+                yield terminal
+            except BaseException as exc:
+                exc.add_note(terminal.output)
+                raise
+
+    def run(self, *arguments: str, within_s: float = TEST_TIMEOUT_S) -> list[str]:
+        """Return the lines that a successful run leaves on the screen."""
+        with self.start(*arguments) as terminal:
+            assert terminal.process.wait(within_s) == 0
+            terminal.wait()
+            return terminal.lines
+
+
+def list_leftovers(lab: Lab) -> list[str]:
+    return [f"{host.name}: {line}" for host in lab.hosts.values() for _, line in host.list_processes()]
