@@ -63,7 +63,7 @@ async def _run(program: Program) -> None:
 
 
 class _Root:
-    """The ``swarm.dropin.hosts.hub.Root``. ``directory`` is the hub's own."""
+    """The ``swarm.dropin.hosts.root.Root``. ``directory`` is the hub's own."""
 
     def __init__(self, directory: Path) -> None:
         self._socket: Final = str(directory / "workers")
@@ -77,7 +77,7 @@ class _Root:
 
                 await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
-            hub.say(f"The root for --on has failed: {exc}", getattr(exc, "hint", None))
+            hub.messages.say(f"The root for --on has failed: {exc}", getattr(exc, "hint", None))
             if not self._api.done():
                 self._api.set_exception(SwarmError("the root for --on has failed"))
 

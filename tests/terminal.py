@@ -11,6 +11,8 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 COLUMNS = 80
+#: What swarm python draws in the last row, between saving and restoring the cursor.
+_LAST_ROW = re.compile("\x1b7.*?\x1b8|\x1bD\x1bM", re.DOTALL)
 _TOKEN = re.compile(r"\x1b\[([0-9;?]*)([A-Za-z])|.", re.DOTALL)
 
 
@@ -58,7 +60,7 @@ class Terminal:
     def lines(self):
         """The visible lines, including those that have scrolled away. A line that is too long is not divided."""
         lines, row, column = [[]], 0, 0
-        for token in _TOKEN.finditer(self.output):
+        for token in _TOKEN.finditer(_LAST_ROW.sub("", self.output)):
             if token[2] == "A":
                 row = max(0, row - int(token[1] or 1))
             elif token[2] == "K":

@@ -79,15 +79,17 @@ def _parse(
     read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
     check_overlap(paths, read_only)
     needs_login = client is not None or bool(job.reward_wei or job.labels or job.is_spot_checked)
-    places = () if needs_login and on is None else resolve_places(on)
-    if places and needs_login:
-        raise ConfigurationError(
-            "--on starts workers of its own, so it cannot have a client, a reward, labels or spot checks"
-        )
     grants = (grant,) if isinstance(grant, str) else tuple(grant)
-    if grants and not places:
-        raise ConfigurationError(
-            "--grant needs --on", hint="in a standing swarm, each worker's owner passes that option"
-        )
+    places = _choose_places(on, grants, needs_login=needs_login)
     with_local = resolve_with_local(with_local, places)
     return Options(job, client, variables, trust_results, paths, resume, read_only, with_local, places, grants)
+
+
+def _choose_places(on: Iterable[str] | None, grants: tuple[str, ...], *, needs_login: bool) -> tuple[Place, ...]:
+    """Return a pool's places. One that needs a standing swarm ignores the variable."""
+    places = () if needs_login and on is None else resolve_places(on)
+    if places and needs_login:
+        raise ConfigurationError("--on has a root of its own, so it takes no client, reward, labels or spot checks")
+    if grants and not places:
+        raise ConfigurationError("--grant needs --on", hint="in a standing swarm, a worker's owner passes that option")
+    return places

@@ -11,7 +11,8 @@ In the program:
 
 In the hub, which ``rendezvous.private`` starts:
 
-- ``hub``: the connections, and the answers to the program.
+- ``hub``: the connections, and the answers to the program. ``root`` is its interface to the root.
+- ``messages``: what the user reads.
 - ``connection``: the life of one place's worker.
 - ``commands`` and ``shell``: the place's command, and the conversation with its shell.
 - ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.

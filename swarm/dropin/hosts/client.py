@@ -117,10 +117,10 @@ class Hub:
         with contextlib.suppress(OSError, ValueError), open(path, "rb") as file:
             os.unlink(path)  # the prompts that are waiting for their turn then give up
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
             except BlockingIOError:
                 os.kill(int(file.read()), signal.SIGTERM)
-                fcntl.flock(file, fcntl.LOCK_EX)
+                fcntl.flock(file, fcntl.LOCK_SH)
 
     def _request(self, name: str, **arguments: object) -> Any:
         import socket

@@ -1,16 +1,21 @@
-"""The command that starts a place's shell."""
+"""The command that starts a place's shell, and its prompts."""
 
 from __future__ import annotations
 
+import contextlib
+import fcntl
 import getopt
 import os
 import shlex
+from pathlib import Path
 from typing import Final
 
+from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.places import Place
 
 __all__: list[str] = []
 
+_ASKPASS: Final = "from swarm.dropin.hosts.askpass import main; main()"
 _SSH_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 #: Without a terminal, sshd does not end a command whose client has gone, and a queued job reads no input. This loop
 #: notices that its stderr is closed, and ends the session's processes. It is valid in every login shell, also in csh.
@@ -39,7 +44,39 @@ def _find_remote_command(arguments: list[str]) -> list[str]:
         return []
 
 
-def write_askpass(path: str, command: list[str]) -> None:
-    """Write a program for ``SSH_ASKPASS``, which cannot have arguments."""
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o700), "w", encoding="utf-8") as file:
-        file.write(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
+class Prompts:
+    """The prompts of ``ssh``, which go through ``askpass`` if there is a terminal.
+
+    Attributes:
+        variables: The environment of the places' commands.
+    """
+
+    def __init__(self, directory: Path, installation: Installation) -> None:
+        self.variables: Final = dict(os.environ)
+        self._lock_file: Final = directory / PROMPT_FILE
+        if not _has_terminal() or os.environ.get("SSH_ASKPASS_REQUIRE"):  # the user may have chosen how to answer
+            return
+        self._lock_file.touch()
+        program = directory / "askpass"  # the variable cannot have arguments
+        command = shlex.join([*installation.build_command(_ASKPASS), str(self._lock_file)])
+        program.write_bytes(os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
+        program.chmod(0o700)
+        if os.access(program, os.X_OK):
+            self.variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+
+    def is_open(self) -> bool:
+        """Return whether a prompt is waiting for its answer."""
+        with contextlib.suppress(FileNotFoundError), self._lock_file.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return True
+        return False
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR))
+    except OSError:
+        return False
+    return True

@@ -7,19 +7,21 @@ import contextlib
 import enum
 import json
 import os
-from typing import TYPE_CHECKING, Final
+from collections.abc import Sequence
+from typing import Final
 
-from swarm.dropin.hosts.commands import build_command
+import attrs
+
+from swarm.dropin.hosts.commands import Prompts, build_command
 from swarm.dropin.hosts.effects import Effects
 from swarm.dropin.hosts.link import Link, LinkLost
-from swarm.dropin.hosts.peers import Member
+from swarm.dropin.hosts.messages import Messages
+from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
-from swarm.dropin.hosts.setup import Plan, Setup
+from swarm.dropin.hosts.root import Root
+from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Shell
 from swarm.formatting.counts import number_of
-
-if TYPE_CHECKING:
-    from swarm.dropin.hosts.hub import Hub
 
 __all__: list[str] = []
 
@@ -49,6 +51,23 @@ class State(enum.StrEnum):
     FAILED = "failed"
 
 
+@attrs.define(kw_only=True)
+class Services:
+    """What a hub's connections share.
+
+    Attributes:
+        journal: The path of the program's journal, once it is known.
+    """
+
+    root: Root
+    supplies: Supplies
+    peers: Peers
+    messages: Messages
+    prompts: Prompts
+    grants: Sequence[str]
+    journal: str | None = None
+
+
 class Connection:
     """One worker of a place. ``title`` tells it from the place's others.
 
@@ -56,7 +75,7 @@ class Connection:
         is_in_place: Whether its host shares the program's files. It is None until that is known.
     """
 
-    def __init__(self, place: Place, title: str, hub: Hub) -> None:
+    def __init__(self, place: Place, title: str, hub: Services) -> None:
         self.place: Final = place
         self.state = State.CONNECTING
         self.is_in_place: bool | None = None
@@ -86,7 +105,7 @@ class Connection:
             if is_final or self.state is not State.LOST:
                 self._report(State.FAILED if is_final else State.LOST, str(error), error.hint)
             if effects.has_unfinished:
-                self._hub.add_loss(self._host, effects.list_unfinished_files())
+                self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
             if is_final:
                 return
             self._host = ""
@@ -96,7 +115,7 @@ class Connection:
     async def _run_once(self, label: str, effects: Effects) -> HostError:
         """Run a worker, and return the reason why it has ended."""
         try:
-            shell = await Shell.start(build_command(self.place), self._hub.variables)
+            shell = await Shell.start(build_command(self.place), self._hub.prompts.variables)
         except HostError as exc:
             return exc
         try:
@@ -115,7 +134,7 @@ class Connection:
         def report() -> None:
             if self.place.is_queued:
                 self._report(State.QUEUED, shell.errors[-1] if shell.errors else "")
-            elif self.state is not State.LOST and not self._hub.has_prompted():
+            elif self.state is not State.LOST and not self._hub.prompts.is_open():
                 self._report(State.CONNECTING)
 
         timer = asyncio.get_running_loop().call_later(_QUIET_S, report)
@@ -152,7 +171,7 @@ class Connection:
             python=plan.python,
             sandbox=plan.sandbox,
             directory=self._hub.supplies.directory if plan.python else None,
-            umask=self._hub.umask,
+            umask=self._hub.supplies.umask,
         )
         admitting = asyncio.create_task(self._admit(link, plan, label))
         try:
@@ -171,14 +190,14 @@ class Connection:
         mode = " in place" if plan.python is not None else ""
         self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")
         if plan.python is not None:
-            self._hub.say_once(_IN_PLACE_NOTICE)
+            self._hub.messages.say_once(_IN_PLACE_NOTICE)
         elif plan.sandbox is None:
-            self._hub.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
+            self._hub.messages.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
 
     def _report(self, state: State, detail: str = "", hint: str | None = None, *, suffix: str = "") -> None:
         self.state = state
         separator = " " if state is State.INSTALLING else ": "
-        self._hub.say(f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}", hint)
+        self._hub.messages.say(f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}", hint)
 
 
 def _read_error(shell: Shell) -> HostError:

@@ -58,6 +58,8 @@ class Supplies:
 
     def __init__(self, python: str) -> None:
         self.directory: Final = os.getcwd()
+        self.umask: Final = os.umask(0o077)
+        os.umask(self.umask)
         self.installation: Final = get_own_installation()
         describe = sameness.describe_environment
         self.program: Final = asyncio.create_task(describe(sameness.build_description(python)))

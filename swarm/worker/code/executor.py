@@ -234,7 +234,7 @@ class CodeExecutor(FunctionExecutor):
         except BaseException:
             delete_tree(directory)
             raise
-        child.held.update(filter(None, (environment and environment.path, tree, snapshot)))
+        child.held.update(filter(None, (None if environment is None else environment.path, tree, snapshot)))
         self._children.watch.add(child)
         try:
             await child.start()

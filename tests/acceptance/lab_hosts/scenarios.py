@@ -77,7 +77,7 @@ def check_again(lab: Lab, directory: Path) -> dict[str, float]:
 
 
 def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
-    """A program with a conda environment, ffmpeg and a sparse file of 20 GB runs in place, but not on the login node."""
+    """A program with a conda environment, ffmpeg and a sparse file of 20 GB runs in place, on the nodes."""
     caller = Caller(directory)
     conda = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "task-swarm/conda-with-ffmpeg")
     if not (conda / "bin/ffmpeg").exists():
@@ -152,7 +152,7 @@ def check_peers(lab: Lab, directory: Path) -> dict[str, float]:
 def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
     """Two password prompts, a chatty login script, no user namespaces, a full disk and an unknown host."""
     for name in ("pw1", "pw2"):
-        lab.add_host(name, password=f"{name}-secret", cores=1, has_python=True)
+        lab.add_host(name, password="secret", cores=1, has_python=True)
     script = "echo Welcome; echo 'You have mail.' >&2; printf 'no newline'"
     lab.add_host("chatty", login_script=script, cores=1, has_python=True)
     lab.add_host("strict", has_user_namespaces=False, cores=1, has_python=True)
@@ -162,8 +162,9 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
     with caller.start("--on", "pw1,pw2,chatty,strict,full,unknown", *FILES, "convert.py", "2") as terminal:
         for count in (1, 2):
             until(lambda: terminal.output.count("password:") == count, "a prompt")  # noqa: B023
-            time.sleep(0.5)
-            terminal.type(re.findall(r"@(\w+)'s password", terminal.output)[-1] + "-secret\n")
+            time.sleep(2)
+            assert terminal.output.count("password:") == count  # the next one waits
+            terminal.type("secret\n")
         assert terminal.process.wait(INSTALLATION_S) == 0
         text = "\n".join(terminal.lines)
     assert expected in text, text

@@ -1,0 +1,166 @@
+"""``swarm python --on``. ``scripts/checks/hosts`` has further scenarios, with Slurm and failing networks."""
+
+import os
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from tests.acceptance.harness import command
+from tests.acceptance.lab_hosts import open_lab
+from tests.acceptance.lab_hosts.caller import Caller
+from tests.acceptance.lab_hosts.scenarios import check_bare_hosts
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+SWARM_PYTHON = (*command("swarm"), "python")
+#: This machine shares its own files, so calls run in place.
+HERE = "env SWARM_PROCESSES=1"
+
+
+@pytest.fixture
+def caller(tmp_path):
+    (tmp_path / "tmp").mkdir()
+    return Caller(tmp_path, {"TMPDIR": str(tmp_path / "tmp")}, files=4)
+
+
+def run(caller, *arguments, files=None, launcher=SWARM_PYTHON):
+    write_files(caller.directory, {name: textwrap.dedent(text) for name, text in (files or {}).items()})
+    options = {"cwd": caller.directory, "env": os.environ | caller.variables, "timeout": TEST_TIMEOUT_S}
+    return subprocess.run([*launcher, *arguments], capture_output=True, text=True, check=False, **options)
+
+
+def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
+    with open_lab(tmp_path / "lab") as lab:
+        check_bare_hosts(lab, tmp_path)
+
+
+def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(tmp_path):
+    with open_lab(tmp_path / "lab") as lab:
+        lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
+        caller = Caller(tmp_path, lab.variables)
+        expected, files = caller.run_plain("convert.py", "0")
+
+        done = run(caller, "--on", "strict", "--no-local", "--read", "data", "--files", "out", "convert.py", "0")
+
+    assert done.stdout.strip() == expected, done.stderr
+    assert caller.take_files() == files
+    assert "strict runs calls as you, without a sandbox" in done.stderr
+
+
+def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
+    arguments = ("--on", HERE, "--no-local", "convert.py", "0")
+
+    first = run(caller, *arguments)
+    unchanged = run(caller, "--resume", *arguments)
+    (caller.directory / "data/03.txt").write_text("new")
+    second = run(caller, "--resume", *arguments)
+
+    assert first.stdout == "[0, 7, 14, 21]\n", first.stderr
+    assert "working in place on 1 core" in first.stderr
+    assert "Sending" not in first.stderr
+    assert second.stdout == "[0, 7, 14, 3]\n", second.stderr
+    assert "Reused the results of 4 of 4 calls" in unchanged.stderr
+    assert caller.take_files()["03.txt"] == b"NEW"
+    assert not list(caller.directory.parent.glob("config/*"))  # the user is not logged in
+
+
+def test_a_call_that_loses_its_host_runs_again_and_its_file_is_named(caller):
+    program = """
+        import multiprocessing, os, psutil, time
+
+        def work(number):
+            with open(f"{number}.txt", "a") as file:
+                file.write("line\\n")
+            if number < 4 and os.path.getsize(f"{number}.txt") == 5:
+                psutil.Process().parent().kill()
+                time.sleep(60)
+            return number
+
+        with multiprocessing.Pool() as pool:
+            print(pool.map(work, range(2, 6), 1))
+    """
+
+    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": program})
+
+    assert done.stdout == "[2, 3, 4, 5]\n", done.stderr
+    assert done.stderr.count(": lost") == 2
+    assert "appended to them twice:\n  2.txt\n" in done.stderr
+    assert "4.txt" not in done.stderr
+    assert "attempt" not in done.stderr
+
+
+def test_a_host_imports_the_code_that_the_program_has_and_replaces_no_file(caller):
+    program = """
+        import multiprocessing, pathlib, model
+
+        with multiprocessing.Pool(maxtasksperchild=1) as pool:
+            pool.map(model.work, [1])
+            pathlib.Path("model.py").write_text("def work(_): return 'edited'")
+            print(pool.map(model.work, [1]))
+
+        import logged
+        logged.log.write("first line")
+        logged.log.close()
+        with multiprocessing.Pool() as pool:
+            pool.map(logged.work, [1])
+    """
+    files = {
+        "main.py": program,
+        "model.py": "import os\ndef work(_): return os.path.dirname(__file__) == os.getcwd()",
+        "logged.py": "log = open('run.log', 'w')\ndef work(_): return 1",
+    }
+
+    done = run(caller, "--on", HERE, "--no-local", "main.py", files=files)
+
+    assert done.stdout == "[True]\n", done.stderr
+    assert "importing the program's modules again would replace run.log" in done.stderr
+    assert (caller.directory / "run.log").read_text() == "first line"
+
+
+def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
+    """Every connection over a link leads to this socket, so the program plays the host. It has the operator's key."""
+    program = """
+        import socket, swarm
+        from swarm.dropin.hosts.client import HUBS
+
+        with swarm.ProcessPoolExecutor(on="env SWARM_PROCESSES=1", with_local=False) as pool:
+            print(pool.submit(abs, -1).result())
+            (hub,) = HUBS.values()
+            key = hub.log_in(None)["SWARM_KEY"]
+            other = socket.create_server(("127.0.0.1", 0))
+            address = f"127.0.0.1:{other.getsockname()[1]}"
+            for request in (
+                "GET /settings", "GET /v1/jobs", "POST /v1/tasks", "GET /v1/workers", "POST /login", "GET /v1/peer",
+                f"GET /v1/robots?origin=http://{address}", f"CONNECT {address}", f"GET http://{address}/x",
+                "GET /packages/numpy", f"GET /wheels/{'0' * 64}", "GET /archives/..%2Fhub", "PUT /packages/numpy",
+            ):
+                with socket.socket(socket.AF_UNIX) as connection:
+                    connection.connect(f"{hub.directory}/workers")
+                    lines = [f"{request} HTTP/1.1", "Host: a", f"Authorization: Bearer {key}", "", ""]
+                    connection.sendall("\\r\\n".join(lines).encode())
+                    print(connection.recv(12).split()[1].decode())
+            other.setblocking(False)
+            try:
+                other.accept()
+            except BlockingIOError:
+                print("no connection")
+    """
+
+    done = run(caller, "main.py", files={"main.py": program}, launcher=[sys.executable])
+
+    assert done.stdout.splitlines() == ["1", "200", *["404"] * 11, "405", "no connection"], done.stderr
+
+
+def test_without_a_working_place_calls_run_here_unless_that_is_forbidden(caller):
+    places = ("--on", "sh -c 'echo no such partition >&2; exit 1'", "--on", "no-such-program -x")
+
+    with_local = run(caller, *places, "sleep.py", "6", "1")
+    alone = run(caller, *places, "--no-local", "sleep.py", "6", "1")
+
+    assert (with_local.returncode, with_local.stdout) == (0, "first result\n6\n"), with_local.stderr
+    assert (alone.returncode, alone.stdout) == (1, "")
+    assert "failed: no such partition" in alone.stderr
+    assert "failed: cannot run no-such-program" in alone.stderr
+    assert "error: every place of --on has failed" in alone.stderr

@@ -1,0 +1,138 @@
+"""The link between a hub and an agent, and the conversation that precedes it."""
+
+import asyncio
+import contextlib
+import os
+import random
+import socket
+import struct
+
+import pytest
+
+from swarm.dropin.hosts import sameness
+from swarm.dropin.hosts.agent import is_own_connection
+from swarm.dropin.hosts.link import Kind, Link, LinkLost
+from swarm.dropin.hosts.shell import HostError, Shell
+
+pytestmark = pytest.mark.asyncio
+
+
+@contextlib.asynccontextmanager
+async def open_pair():
+    ends = [await asyncio.open_connection(sock=end) for end in socket.socketpair()]
+    try:
+        yield ends
+    finally:
+        for _, writer in ends:
+            with contextlib.suppress(AttributeError):  # it has closed already
+                writer.transport.abort()
+        await asyncio.sleep(0)
+
+
+@contextlib.asynccontextmanager
+async def open_shell(*command):
+    shell = await Shell.start(command, os.environ)
+    try:
+        await shell.wait_for_start()
+        yield shell
+    finally:
+        await shell.close()
+
+
+async def test_a_connection_that_nobody_reads_does_not_delay_another():
+    data = random.Random(0).randbytes(20_000_000)
+    async with contextlib.AsyncExitStack() as stack:
+        pipes, *sockets = [await stack.enter_async_context(open_pair()) for _ in range(5)]
+        servers = iter(sockets[2:])
+
+        async def connect():
+            return next(servers)[0]
+
+        links = [Link(pipes[0], print), Link(pipes[1], print, connect=connect)]
+        for link in links:
+            stack.callback(asyncio.create_task(link.run()).cancel)
+        links[0].forward(sockets[0][0])
+        links[0].forward(sockets[1][0])
+        sockets[2][1][1].write(data)
+        sockets[2][1][1].close()
+        await asyncio.sleep(0.1)
+        sockets[3][1][1].write(b"small")
+
+        assert await sockets[1][1][0].readexactly(5) == b"small"
+        assert sockets[2][1][1].transport.get_write_buffer_size() > 0
+        assert await sockets[0][1][0].read() == data
+
+
+@pytest.mark.parametrize(
+    ("frames", "message"),
+    [
+        (b"Welcome to the cluster\n", "something else has written"),
+        (b"".join(struct.pack(">BII", Kind.OPEN, number, 0) + b"\n" for number in range(200)), "too many connections"),
+        (
+            struct.pack(">BII", Kind.OPEN, 1, 0)
+            + b"\n"
+            + 70 * (struct.pack(">BII", Kind.DATA, 1, 65_536) + bytes(65_537)),
+            "more than its window",
+        ),
+    ],
+    ids=["text", "connections", "data"],
+)
+async def test_a_host_that_breaks_the_protocol_is_dropped(frames, message):
+    async with open_pair() as (hub, host):
+        host[1].write(frames)
+
+        with pytest.raises(LinkLost, match=message):
+            await Link(hub, print, connect=asyncio.Event().wait).run()
+
+
+async def test_a_shell_behind_a_chatty_login_gets_scripts_and_files_unchanged(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    (tmp_path / "task-swarm/hosts").mkdir(parents=True)
+    (tmp_path / "sent").write_bytes(random.Random(0).randbytes(1_500_000))
+
+    async with open_shell("sh", "-c", "echo Hello; printf 'no newline'; exec sh") as shell:
+        assert await shell.run("printf '%s\\n' 'a\\nb' 'c\nd'; false") == (1, "a\\nb\nc\nd")
+        await shell.send_file(tmp_path / "sent")
+        assert await shell.run(f'cmp "$part" {tmp_path}/sent') == (0, "")
+
+    assert not list((tmp_path / "task-swarm/hosts").iterdir())
+
+
+async def test_the_rest_of_a_file_that_cannot_be_written_is_not_run(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "missing"))
+    (tmp_path / "sent").write_text(f"touch {tmp_path}/ran\n" * 1000)
+
+    async with open_shell("sh") as shell:
+        with pytest.raises(HostError):
+            await shell.send_file(tmp_path / "sent")
+
+    assert not (tmp_path / "ran").exists()
+
+
+async def test_a_copy_of_the_directory_does_not_count_as_shared(tmp_path):
+    (tmp_path / "work").mkdir()
+    (tmp_path / "copy").mkdir()
+    with_copy = ("bwrap", "--dev-bind", "/", "/", "--bind", str(tmp_path / "copy"), str(tmp_path / "work"), "sh")
+
+    for command, is_shared in ((["sh"], True), (with_copy, False)):
+        async with open_shell(*command) as shell:
+            assert await sameness.has_directory(shell, str(tmp_path / "work"), "python3") is is_shared
+
+
+async def test_secret_variables_and_those_of_the_login_stay_here(monkeypatch):
+    for name in ("API_TOKEN", "SLURM_JOB_ID", "SSH_AUTH_SOCK", "CONDA_PREFIX"):
+        monkeypatch.setenv(name, f"value of {name}")
+
+    exported = sameness.export_variables()
+
+    assert exported.count("value of") == 1
+    assert "CONDA_PREFIX='value of CONDA_PREFIX'" in exported
+
+
+@pytest.mark.parametrize(("owner", "is_own"), [(os.geteuid(), True), (65534, False)])
+async def test_only_the_users_own_connections_are_accepted(owner, is_own):
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
+        os.fchown(client.fileno(), owner, -1)
+        client.connect(listener.getsockname())
+        with listener.accept()[0] as connection:
+            assert is_own_connection(connection) is is_own

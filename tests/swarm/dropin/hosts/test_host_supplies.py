@@ -1,0 +1,106 @@
+"""What hosts get from the hub, and what they keep."""
+
+import base64
+import hashlib
+import http.server
+import importlib.metadata
+import os
+import subprocess
+import sys
+import threading
+
+import pytest
+
+from swarm.dropin.hosts import archives
+from swarm.dropin.hosts.downloads import download
+from swarm.dropin.hosts.shell import HostError
+from swarm.dropin.hosts.workspace import open_workspace
+from swarm.functions.distributions import normalize_name
+
+#: These packages are optional, and are imported only because this environment has them.
+OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
+
+
+@pytest.mark.parametrize(
+    ("module", "listed"),
+    [
+        ("swarm.worker.code.executor", archives.WORKER_PACKAGES),
+        ("swarm.peer.node", archives.WORKER_PACKAGES + archives.PEER_PACKAGES),
+    ],
+    ids=["worker", "peer"],
+)
+def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
+    modules = ("httpx", "structlog", "swarm.worker.start", "swarm.storage.ipfs", module)
+    program = f"import sys, swarm.process.fast_import as f; f.import_lean(*{modules}); print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    providers = importlib.metadata.packages_distributions()
+
+    needed = {normalize_name(name) for module in imported.split() for name in providers.get(module, ())}
+
+    assert needed - OPTIONAL - set(listed) == set()
+
+
+def test_a_wheel_fits_only_a_host_with_its_processor_and_c_library():
+    def fits(tag, platform):
+        return tag in map(str, platform.list_tags("3.12"))
+
+    old = archives.Platform("x86_64", 17)
+    assert fits("cp312-cp312-manylinux2014_x86_64", old)
+    assert fits("cp39-abi3-manylinux_2_17_x86_64", old)
+    assert fits("py3-none-any", archives.Platform("aarch64", None))
+    assert not fits("cp312-cp312-manylinux_2_28_x86_64", old)
+    assert not fits("cp311-cp311-manylinux2014_x86_64", old)
+    assert not fits("cp312-cp312-manylinux2014_x86_64", archives.Platform("aarch64", 36))
+    assert not fits("cp312-cp312-linux_x86_64", old)  # it was built here
+
+
+def test_a_download_uses_the_login_of_its_own_index_and_checks_the_hash(tmp_path, monkeypatch):
+    logins = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            logins.append(self.headers["Authorization"])
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b"wheel")
+
+        def log_message(self, *_):
+            pass
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        url = f"http://127.0.0.1:{server.server_port}/a.whl"
+        try:
+            monkeypatch.setenv("UV_INDEX", "http://me:other@127.0.0.1:1/simple")
+            with pytest.raises(HostError, match="another hash"):
+                download(url, "0" * 64, tmp_path / "a")
+            monkeypatch.setenv("UV_INDEX", f"http://me:p%40ss@127.0.0.1:{server.server_port}/simple")
+            download(url, hashlib.sha256(b"wheel").hexdigest(), tmp_path / "a")
+        finally:
+            server.shutdown()
+
+    assert logins == [None, "Basic " + base64.b64encode(b"me:p@ss").decode()]
+    assert (tmp_path / "a").read_bytes() == b"wheel"
+
+
+def test_a_workspace_keeps_only_its_cache_and_that_expires(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with open_workspace() as first, open_workspace() as second:
+        assert first != second
+        (first / "worker/inputs").mkdir(parents=True)
+        (first / "worker/inputs/data").touch()
+        (first / "worker/eth.key").touch()
+    os.utime(second, (0, 0))
+
+    with open_workspace() as again:
+        assert sorted(path.name for path in again.rglob("*")) == ["data", "held", "inputs", "worker"]
+
+    assert not second.exists()
+
+
+def test_a_directory_that_others_can_enter_is_not_used(tmp_path, monkeypatch):
+    (tmp_path / f"task-swarm-workers-{os.getuid()}").mkdir(mode=0o755)
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+
+    with open_workspace() as workspace:
+        assert not workspace.is_relative_to(tmp_path)
