@@ -13,6 +13,7 @@ import itertools
 import os
 import shutil
 import signal
+import socket
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -34,6 +35,7 @@ __all__: list[str] = []
 _STOP_TIMEOUT_S: Final = 20
 #: An unused root is deleted after the time for which a journal is kept.
 _KEPT_S: Final = 7 * 24 * 3600
+_DISK_HINT: Final = "It needs a disk with free space and file locks. To choose one, set XDG_STATE_HOME."
 
 
 def run(program: Program) -> None:
@@ -52,8 +54,8 @@ async def _run(program: Program) -> None:
     hub = Hub(program, root)
     connections = asyncio.create_task(hub.run())
     stop = asyncio.Event()
-    with _reserve_directory(program.command) as data:
-        serving = asyncio.create_task(root.serve(data, hub, stop))
+    with contextlib.ExitStack() as reservation:  # it ends with the program, so that its next run gets the same root
+        serving = asyncio.create_task(root.serve(program.command, reservation, hub, stop))
         await ended.wait()
     signal.alarm(_STOP_TIMEOUT_S)
     connections.cancel()
@@ -69,15 +71,16 @@ class _Root:
         self._socket: Final = str(directory / "workers")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
 
-    async def serve(self, data: Path, hub: Hub, stop: asyncio.Event) -> None:
+    async def serve(self, command: str, reservation: contextlib.ExitStack, hub: Hub, stop: asyncio.Event) -> None:
         try:
+            data = reservation.enter_context(_reserve_directory(command))
             await asyncio.to_thread(_import_root)
             if not stop.is_set():
                 from rendezvous.private_root import serve_hub
 
                 await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
-            hub.messages.say(f"The root for --on has failed: {exc}", getattr(exc, "hint", None))
+            hub.messages.say(f"The root for --on has failed: {exc}", _DISK_HINT)
             if not self._api.done():
                 self._api.set_exception(SwarmError("the root for --on has failed"))
 
@@ -99,9 +102,6 @@ class _Root:
     async def remove_worker(self, label: str) -> int:
         return await (await self._get_api()).remove_worker(label)
 
-    async def wait_for_work(self) -> None:
-        await (await self._get_api()).wait_for_work()
-
     async def _get_api(self) -> HostsApi:
         return await asyncio.shield(self._api)
 
@@ -120,7 +120,8 @@ def _reserve_directory(command: str) -> Iterator[Path]:
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     hint = parent / f"command-{hashlib.sha256(os.fsencode(command)).hexdigest()[:16]}"
     preferred = [hint.read_text()] if hint.exists() and hint.stat().st_size else []
-    for name in itertools.chain(preferred, (f"root-{number}" for number in itertools.count(1))):
+    prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
+    for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
         with _try_lock(parent / f"{name}.lock") as is_locked:
             if is_locked:
                 hint.write_text(name)

@@ -42,7 +42,6 @@ _OUTGOING_PATHS: Final = ("/v1/peer", "/v1/robots", "/v1/tasks/{id}/session")
 #: A worker's first start may compile all of its modules on a slow disk.
 _INVITE_S: Final = 3600.0
 _LOOPBACK_PREFIXES: Final = ("/ip4/127.", "/ip6/::1/")
-_CHECK_INTERVAL_S: Final = 0.5
 _UNLOCK_INTERVAL_S: Final = 0.05
 #: A program's unfinished jobs are among its latest.
 _RECENT_JOBS: Final = 100
@@ -82,10 +81,6 @@ class HostsApi:
             await self._server.ledger.call(RevokeLeases(tasks=tasks, who=OPERATOR, why="its host was lost"))
         self._server.waker.wake_all()
         return worker.stats.tasks_done
-
-    async def wait_for_work(self) -> None:
-        while not await self._server.ledger.read(_list_unfinished):  # noqa: ASYNC110 -- a loss is rare
-            await asyncio.sleep(_CHECK_INTERVAL_S)
 
     async def prepare(self) -> None:
         """Let the program send code, and cancel the calls that a killed program has left."""

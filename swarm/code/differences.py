@@ -69,6 +69,8 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     """Yield the differences that an observation shows, apart from packages."""
     if "\0" in name:
         return
+    if kind == Kind.WRITTEN and project.is_in_place and any(_find_paths(kind, name, project)):  # it is shared
+        return
     if kind in (Kind.WRITTEN, Kind.READ_ONLY):
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):

@@ -61,7 +61,9 @@ def open_hub(options: Options) -> Hub:
     with _STARTING:
         if key not in HUBS:
             installation = LAUNCH.installation or get_own_installation()
-            HUBS[key] = Hub.start(*key, [sys.executable, *sys.orig_argv[1:]], installation)
+            command = [sys.executable, *sys.orig_argv[1:]]
+            paths = {"read": options.read, "files": options.files}
+            HUBS[key] = Hub.start(options.places, command, installation, grants=options.grants, **paths)
     return HUBS[key]
 
 

@@ -19,7 +19,7 @@ from swarm.functions.wrappers import find_caller
 
 __all__: list[str] = []
 
-#: A worker sets this for such a process, to a JSON list of the ``directory`` and ``records`` of ``InPlace``.
+#: A worker sets this for such a process, to a JSON list of the paths that are known to be shared, and ``records``.
 IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
 _NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
 #: The audit events that destroy a file, and the position of its path among their arguments.
@@ -39,27 +39,30 @@ class InPlace:
     """
 
     def __init__(self, layout: Layout, code: Path) -> None:
-        directory, records = json.loads(os.environ.pop(IN_PLACE_VARIABLE))
+        paths, records = json.loads(os.environ.pop(IN_PLACE_VARIABLE))
         self.layout: Final = layout
         self.records: Final = os.fsencode(records)
         self._copies: Final = {
             os.path.join(root, name): str(code / name) for root, names in layout.code.items() for name in names
         }
         self._mounts: Final = _read_mounts()
-        self._shared_mount: Final = self._find_mount(directory)
+        self._shared_mounts: Final = set(map(self._find_mount, paths))
         self._is_fork: Callable[[], bool] | None = None
         os.chdir(layout.directory)
         sys.path[:] = [*layout.search_path, *(entry for entry in sys.path if entry not in layout.search_path)]
         self._import_copies()
 
     def is_shared(self, path: str) -> bool:
-        """Return whether the caller presumably sees a path: it is on the verified file system, or on a remote one."""
+        """Return whether the caller presumably sees a path: it is on a verified file system, or on a remote one."""
         mount = self._find_mount(os.path.dirname(os.path.abspath(path)))
-        return mount == self._shared_mount or _NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
+        return mount in self._shared_mounts or _NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
 
     @contextlib.contextmanager
     def protect_files(self, is_fork: Callable[[], bool]) -> Iterator[None]:
         """Keep imports from repeating what would destroy the program's files. A fork would not import again."""
+        for path in (self.layout.directory, *self.layout.shared):  # a later pool may have others than the first
+            if not self.is_shared(f"{path}/file"):
+                raise ConfigurationError(f"a host that runs calls in place does not share {path}")
         self._install_hook()
         self._is_fork = is_fork
         try:

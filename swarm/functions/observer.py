@@ -352,7 +352,10 @@ class Observer:
         path = file if isinstance(file, str) else os.fsdecode(file)
         if not self._is_in_call() or self._is_shared(path):
             return
-        if not path.startswith((f"{tempfile.tempdir}/", "/dev/", "/proc/")) and self._is_own(find_caller()):
+        temporary = f"{tempfile.tempdir}/"
+        if self._in_place is not None:  # the program may expect other files in /tmp to be shared
+            temporary += tempfile.gettempprefix()
+        if not path.startswith((temporary, "/dev/", "/proc/")) and self._is_own(find_caller()):
             self._written.add(os.path.abspath(path))
 
     def _note_listing(self, _entries: object, path: Any = None) -> None:
@@ -495,7 +498,7 @@ class Observer:
         if self._written:
             paths += filter(os.path.isfile, self._written - self._known)
             self._written = set()
-        if paths:
+        if paths and self._in_place is None:
             paths = [path for path in paths if not self._shorten(path).startswith(TEMPORARY)]
         if self._names_temporary_files and tempfile.tempdir and self._in_place is None:
             paths += self._find_new(tempfile.tempdir, (".", tempfile.gettempprefix()))

@@ -49,6 +49,13 @@ def get_own_installation() -> Installation:
     return Installation(sys.executable, [*map(os.path.abspath, filter(None, entries)), project])
 
 
+class Survey(NamedTuple):
+    """What a hub knows about its hosts. One that has not answered yet may run calls in place."""
+
+    are_all_in_place: bool
+    may_run_in_place: bool
+
+
 class Hub:
     """A running hub.
 
@@ -62,12 +69,19 @@ class Hub:
 
     @classmethod
     def start(
-        cls, places: Sequence[Place], grants: Sequence[str], command: Sequence[str], installation: Installation
+        cls, places: Sequence[Place], command: Sequence[str], installation: Installation, **options: Sequence[str]
     ) -> Hub:
-        """Start a hub that ends with this process. ``command`` is the program's interpreter and its arguments."""
+        """Start a hub that ends with this process.
+
+        Args:
+            places: Where it starts workers.
+            command: The program's interpreter and its arguments.
+            installation: The one with which it runs.
+            options: The ``grants``, ``read`` and ``files`` of ``swarm.dropin.hosts.start.Program``.
+        """
         directory = f"/tmp/swarm-hub-{os.urandom(8).hex()}"  # noqa: S108 -- TMPDIR may be too long for a socket
         os.mkdir(directory, 0o700)
-        arguments = {"pid": os.getpid(), "directory": directory, "places": places, "grants": grants}
+        arguments = {"pid": os.getpid(), "directory": directory, "places": places, **options}
         arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
         listener = _socket.socket(_socket.AF_UNIX)
         try:
@@ -89,13 +103,13 @@ class Hub:
         login = self._request("log_in", journal=journal)
         return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
 
-    def check(self) -> bool:
-        """Return whether every place is known to run calls in place.
+    def check(self) -> Survey:
+        """Ask about the hosts. This also tells the hub that there are calls, so that it replaces lost workers.
 
         Raises:
             ConfigurationError: No place is left.
         """
-        return bool(self._request("check"))
+        return Survey(*self._request("check"))
 
     def allow_wheels(self, wheels: Sequence[tuple[str, str, str]]) -> None:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""

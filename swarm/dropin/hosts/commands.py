@@ -12,16 +12,12 @@ from typing import Final
 
 from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.places import Place
+from swarm.dropin.hosts.shell import QUEUE_GUARD
 
 __all__: list[str] = []
 
 _ASKPASS: Final = "from swarm.dropin.hosts.askpass import main; main()"
 _SSH_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
-#: Without a terminal, sshd does not end a command whose client has gone, and a queued job reads no input. This loop
-#: notices that its stderr is closed, and ends the session's processes. It is valid in every login shell, also in csh.
-_END_WITH_CLIENT: Final = (
-    """sh -c '(trap "" PIPE; while kill -0 $PPID && echo >&3; do sleep 1; done; kill 0) 3>&2 >/dev/null 2>&1 &' ;"""
-)
 
 
 def build_command(place: Place) -> list[str]:
@@ -29,10 +25,9 @@ def build_command(place: Place) -> list[str]:
     if os.path.basename(program) != "ssh":
         return [os.path.expanduser(program), *arguments, "sh"]
     remote = _find_remote_command(arguments)
-    own = arguments[: len(arguments) - len(remote)]
-    if not remote:
-        return [program, "-T", *own, "sh"]
-    return [program, "-T", *own, _END_WITH_CLIENT, *remote, "sh"]
+    if not (place.is_queued and remote):
+        return [program, "-T", *arguments, "sh"]
+    return [program, "-T", *arguments[: -len(remote)], QUEUE_GUARD, "|", "(", *remote, "sh", ";", "kill", "0", ")"]
 
 
 def _find_remote_command(arguments: list[str]) -> list[str]:

@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import enum
 import json
+import math
 import os
+import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -28,8 +30,11 @@ __all__: list[str] = []
 #: A place that starts within this time is not reported as connecting or queued.
 _QUIET_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 0.1
-#: The pauses before a place is tried again. It is given up when so many workers in a row have finished no call.
-_RETRY_DELAYS_S: Final = (0, 2, 5, 10, 30, 60, 120)
+_MAX_RETRY_S: Final = 60.0
+#: A place is given up after this many workers without a result. Its time limit is probably too short for a call.
+_MAX_FRUITLESS: Final = 5
+#: A pool with unfinished calls makes a request about once a second.
+_DEMAND_S: Final = 5.0
 _SHOWN_LINES: Final = 4
 _IN_PLACE_NOTICE: Final = (
     "Calls run in place on hosts that share this directory and environment. They run as you, without a sandbox, and "
@@ -51,6 +56,26 @@ class State(enum.StrEnum):
     FAILED = "failed"
 
 
+class Demand:
+    """The signs that the program has calls for workers. An idle one must not keep submitting batch jobs."""
+
+    def __init__(self) -> None:
+        self._noted: Final = asyncio.Event()
+        self._noted_at = -math.inf
+
+    @property
+    def is_recent(self) -> bool:
+        return time.monotonic() - self._noted_at < _DEMAND_S
+
+    def note(self) -> None:
+        self._noted_at = time.monotonic()
+        self._noted.set()
+        self._noted.clear()
+
+    async def wait_for_next(self) -> None:
+        await self._noted.wait()
+
+
 @attrs.define(kw_only=True)
 class Services:
     """What a hub's connections share.
@@ -65,6 +90,7 @@ class Services:
     messages: Messages
     prompts: Prompts
     grants: Sequence[str]
+    demand: Demand = attrs.field(factory=Demand)
     journal: str | None = None
 
 
@@ -83,6 +109,10 @@ class Connection:
         self._hub: Final = hub
         self._host = ""
         self._has_worked = False
+        #: The last command has ended before its shell answered.
+        self._is_unreachable = False
+        #: The number of workers in a row that have finished no call, although the program had some.
+        self._fruitless = 0
 
     @property
     def name(self) -> str:
@@ -92,25 +122,36 @@ class Connection:
 
     async def run(self) -> None:
         """Keep a worker running until this is cancelled, or until the place has failed."""
-        failures = 0
-        while True:
-            label = f"link:{os.urandom(8).hex()}"
-            effects = Effects(lambda: self._hub.journal)
-            error = await self._run_once(label, effects)
-            finished = await self._hub.root.remove_worker(label) if self._has_worked else 0
-            failures = 0 if finished else failures + 1
-            is_final = not self._has_worked or failures == len(_RETRY_DELAYS_S)
-            if is_final and self._has_worked:
-                error = HostError(f"{failures} attempts in a row finished no call: {error}", hint=error.hint)
-            if is_final or self.state is not State.LOST:
-                self._report(State.FAILED if is_final else State.LOST, str(error), error.hint)
-            if effects.has_unfinished:
-                self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
-            if is_final:
-                return
-            self._host = ""
-            await asyncio.sleep(_RETRY_DELAYS_S[failures])
-            await self._hub.root.wait_for_work()
+        delay_s = 0.0
+        while await self._run_and_report():
+            has_failed = self._is_unreachable or self._fruitless > 1
+            delay_s = min(_MAX_RETRY_S, 2 * delay_s + 2) if has_failed else 0
+            await asyncio.sleep(delay_s)
+            await self._hub.demand.wait_for_next()
+
+    async def _run_and_report(self) -> bool:
+        """Run one worker, say why it has ended, and return whether to replace it."""
+        label = f"link:{os.urandom(8).hex()}"
+        effects = Effects(lambda: self._hub.journal)
+        was_unreachable = self._is_unreachable
+        self._host = ""
+        error = await self._run_once(label, effects)
+        self._is_unreachable = not self._host
+        if not self._has_worked:
+            self._report(State.FAILED, str(error), error.hint)
+            return False
+        if await self._hub.root.remove_worker(label):
+            self._fruitless = 0
+        elif self._host and self._hub.demand.is_recent:
+            self._fruitless += 1
+        is_final = self._fruitless == _MAX_FRUITLESS
+        if is_final:
+            self._report(State.FAILED, f"{_MAX_FRUITLESS} workers in a row finished no call: {error}", error.hint)
+        elif not (was_unreachable and self._is_unreachable):
+            self._report(State.LOST, str(error), error.hint)
+        if effects.has_unfinished:
+            self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
+        return not is_final
 
     async def _run_once(self, label: str, effects: Effects) -> HostError:
         """Run a worker, and return the reason why it has ended."""
@@ -170,7 +211,7 @@ class Connection:
             options=options,
             python=plan.python,
             sandbox=plan.sandbox,
-            directory=self._hub.supplies.directory if plan.python else None,
+            paths=list(self._hub.supplies.paths) if plan.python else [],
             umask=self._hub.supplies.umask,
         )
         admitting = asyncio.create_task(self._admit(link, plan, label))

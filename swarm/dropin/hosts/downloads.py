@@ -17,6 +17,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 from swarm.code.indexes import Indexes
 from swarm.dropin.hosts.shell import HostError
 from swarm.dropin.hosts.workspace import remove_expired
+from swarm.net.certificates import trust_certificates
 from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
@@ -54,7 +55,9 @@ def download(url: str, sha256: str | None, path: Path) -> None:
     passwords = urllib.request.HTTPPasswordMgrWithPriorAuth()
     if login := _find_login(parts, [url, *Indexes(Path.cwd()).list_urls()]):
         passwords.add_password(None, plain_url, *login, is_authenticated=True)
-    opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(passwords))
+    opener = urllib.request.build_opener(
+        urllib.request.HTTPBasicAuthHandler(passwords), urllib.request.HTTPSHandler(context=trust_certificates())
+    )
     try:
         with opener.open(plain_url, timeout=_TIMEOUT_S) as response, path.open("w+b") as file:
             shutil.copyfileobj(response, file)

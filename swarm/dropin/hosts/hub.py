@@ -11,7 +11,7 @@ import socket
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.dropin.hosts.client import LISTENER
+from swarm.dropin.hosts.client import LISTENER, Survey
 from swarm.dropin.hosts.commands import Prompts
 from swarm.dropin.hosts.connection import Connection, Services, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
@@ -32,7 +32,7 @@ class Hub:
     """The hub of one program."""
 
     def __init__(self, program: Program, root: Root) -> None:
-        supplies = Supplies(program.python)
+        supplies = Supplies(program.python, program.read, program.files)
         prompts = Prompts(Path(program.directory), supplies.installation)
         self.messages: Final = Messages(prompts.is_open)
         self.peers: Final = Peers(root.list_addresses, supplies.build, self.messages.say_once)
@@ -110,11 +110,15 @@ class Hub:
             return None
         return self.messages.summarize_losses()
 
-    def _check(self) -> bool:
+    def _check(self) -> Survey:
+        self._services.demand.note()
         remaining = [one for one in self._connections if one.state is not State.FAILED]
         if not remaining:
             raise HostError("every place of --on has failed")
         known = [one for one in remaining if one.is_in_place is not None]
         # The workers of one place are probably alike, and some may stay queued.
         are_all_known = {one.place for one in known} == {one.place for one in remaining}
-        return are_all_known and all(one.is_in_place for one in known)
+        return Survey(
+            are_all_in_place=are_all_known and all(one.is_in_place for one in known),
+            may_run_in_place=any(one.is_in_place is not False for one in remaining),
+        )

@@ -13,7 +13,7 @@ __all__: list[str] = []
 ON_VARIABLE: Final = "SWARM_ON"
 MAX_WORKERS: Final = 256
 #: The programs that queue a command. They affect only defaults and messages, so any other scheduler works too.
-_SCHEDULERS: Final = frozenset({"bsub", "condor_submit", "flux", "oarsub", "qrsh", "qsub", "salloc", "sbatch", "srun"})
+_SCHEDULERS: Final = frozenset({"bsub", "condor_submit", "flux", "oarsub", "qrsh", "qsub", "srun"})
 _EXAMPLE: Final = "examples: --on lab1,lab2   --on '4*ssh login srun -c8'"
 
 
@@ -31,13 +31,18 @@ class Place(NamedTuple):
         return shlex.split(self.text) if " " in self.text else ["ssh", self.text]
 
     @property
+    def programs(self) -> set[str]:
+        """The words of its command that may name programs, without their directories."""
+        return {os.path.basename(part) for word in self.words for part in word.split()}
+
+    @property
     def is_queued(self) -> bool:
-        return any(os.path.basename(part) in _SCHEDULERS for word in self.words for part in word.split())
+        return not self.programs.isdisjoint(_SCHEDULERS)
 
     @property
     def is_queued_here(self) -> bool:
         """Whether this machine submits a batch job, and is therefore a login node."""
-        return self.is_queued and not any(os.path.basename(word).endswith("ssh") for word in self.words)
+        return self.is_queued and not any(program.endswith("ssh") for program in self.programs)
 
 
 def resolve_places(values: str | Iterable[str] | None) -> tuple[Place, ...]:
@@ -70,7 +75,10 @@ def _parse_place(text: str) -> Place:
     if " " not in place.text and place.text.endswith(".py"):
         raise ConfigurationError(f"--on {text}: expected a host's name before the script", hint=_EXAMPLE)
     try:
-        place.words  # noqa: B018 -- it raises the error
+        programs = place.programs
     except ValueError as exc:
         raise ConfigurationError(f"--on {text}: {str(exc).lower()}") from None
+    if "srun" not in programs and not programs.isdisjoint({"salloc", "sbatch"}):
+        hint = "use srun, which takes the same options"
+        raise ConfigurationError(f"--on {text}: this would not connect to a shell on the job's node", hint=hint)
     return place

@@ -30,6 +30,3 @@ class Root(Protocol):
 
     async def remove_worker(self, label: str) -> int:
         """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
-
-    async def wait_for_work(self) -> None:
-        """Wait until the program has an unfinished job."""

@@ -7,9 +7,8 @@ import contextlib
 import json
 import os
 import shlex
-import stat
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from swarm.dropin.hosts.client import Installation
@@ -27,6 +26,8 @@ digest = hashlib.sha256(ascii([sys.version_info[:3], path, names]).encode()).hex
 print(json.dumps([sys.executable, "%d.%d" % sys.version_info[:2], digest]))"""
 #: Opening a directory makes a network file system ask its server, instead of using cached times.
 _STAMP: Final = "import os, sys; s = os.fstat(os.open(sys.argv[1], os.O_RDONLY)); print(s.st_ino, s.st_ctime_ns)"
+#: These variables decide whether an interpreter starts, and where it finds packages.
+_PYTHON_NAMES: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "PYTHONPATH", "PYTHONUSERBASE")
 #: These variables describe a machine, a login or a batch job, so a host keeps its own.
 _LOCAL_PREFIXES: Final = (
     *("SLURM", "SRUN_", "PBS_", "SGE_", "LSB_", "LSF_", "OAR_", "FLUX_", "_CONDOR_", "PMI"),
@@ -35,6 +36,7 @@ _LOCAL_PREFIXES: Final = (
 _LOCAL_NAMES: Final = frozenset(
     {"DISPLAY", "HOST", "HOSTNAME", "LOGNAME", "NCPUS", "NSLOTS", "OLDPWD", "PWD", "SHELLOPTS", "SHLVL", "USER", "_"}
     | {"BASHOPTS", "CUDA_VISIBLE_DEVICES", "EUID", "PPID", "TEMP", "TMP", "TMPDIR", "UID", "XAUTHORITY"}
+    | {"GPU_DEVICE_ORDINAL", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "SSHPASS", "XDG_CACHE_HOME"}
 )
 
 
@@ -63,44 +65,49 @@ def build_description(python: str | Installation) -> list[str]:
 
 
 async def has_environment(shell: Shell, command: Sequence[str], expected: Environment) -> bool:
-    _, output = await shell.run(f"({export_variables()}; exec {shlex.join(command)} </dev/null)")
-    return _parse(output) == expected
+    return _parse(await _run_python(shell, command)) == expected
 
 
-async def has_directory(shell: Shell, directory: str, python: str) -> bool:
-    """Return whether a host sees a change that is made to a directory now.
+async def has_path(shell: Shell, path: str, python: str, *, is_written: bool) -> bool:
+    """Return whether a host has the same file or directory. If calls write there, it must see a change made now.
 
-    Equal contents prove nothing, and neither do equal inodes: on a clone of this machine's disk, calls would write
-    their results where the program never looks.
+    Equal inodes do not prove that: on a clone of this machine's disk, calls would write their results where the
+    program never looks.
     """
     try:
-        before = _touch(directory)
-        command = shlex.join([python, "-I", "-S", "-c", _STAMP, directory])
-        _, output = await shell.run(f"({export_variables()}; exec {command} </dev/null)")
+        path = await asyncio.to_thread(_prepare_path, path, is_written=is_written)
+        before = os.stat(path)
+        output = await _run_python(shell, [python, "-I", "-S", "-c", _STAMP, path])
         inode, changed_ns = map(int, output.rpartition("\n")[2].split())
-        return inode == before.st_ino and before.st_ctime_ns <= changed_ns <= os.stat(directory).st_ctime_ns
+        return inode == before.st_ino and before.st_ctime_ns <= changed_ns <= os.stat(path).st_ctime_ns
     except (OSError, ValueError):
         return False
 
 
-def export_variables() -> str:
-    """Return the statement that gives a shell the program's variables, apart from secrets."""
+def export_variables(names: Iterable[str] = os.environ) -> str:
+    """Return the statement that gives a shell some of the program's variables, apart from those that look secret."""
     assignments = []
-    for name, value in os.environ.items():
+    for name in filter(os.environ.__contains__, names):
+        value = os.environ[name]
         is_local = name in _LOCAL_NAMES or name.startswith(_LOCAL_PREFIXES)
         if name.isidentifier() and name.isascii() and not is_local and not is_secret_variable(name, value):
             assignments.append(f"{name}={shlex.quote(value)}")
-    return f"export {' '.join(assignments)}"
+    return f"export {' '.join(assignments)}" if assignments else ":"
 
 
-def _touch(directory: str) -> os.stat_result:
-    """Update the time of a directory's last change. If possible, this adds no file that the program could list."""
-    status = os.stat(directory)
-    if status.st_uid == os.geteuid() and not status.st_mode & stat.S_ISGID:  # chmod could clear that bit
-        os.chmod(directory, stat.S_IMODE(status.st_mode))
-    else:
-        tempfile.NamedTemporaryFile(dir=directory, prefix=".swarm-").close()
-    return os.stat(directory)
+def _prepare_path(path: str, *, is_written: bool) -> str:
+    """Return the existing path that stands for another. If calls write there, change it."""
+    while not os.path.exists(path) or (is_written and not os.path.isdir(path)):
+        path = os.path.dirname(path)
+    if is_written and os.access(path, os.W_OK):
+        tempfile.NamedTemporaryFile(dir=path, prefix=".swarm-").close()
+    return path
+
+
+async def _run_python(shell: Shell, command: Sequence[str]) -> str:
+    """Return a command's output. The host is not yet known to be the user's own, so it gets few variables."""
+    _, output = await shell.run(f"({export_variables(_PYTHON_NAMES)}; exec {shlex.join(command)} </dev/null)")
+    return output
 
 
 def _parse(output: str) -> Environment | None:

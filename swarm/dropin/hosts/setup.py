@@ -54,10 +54,14 @@ class Plan(NamedTuple):
 
 
 class Supplies:
-    """What a hub's hosts are compared with, and what they get."""
+    """What a hub's hosts are compared with, and what they get.
 
-    def __init__(self, python: str) -> None:
-        self.directory: Final = os.getcwd()
+    Attributes:
+        paths: The paths that a host must share to run calls in place, and whether calls write to each.
+    """
+
+    def __init__(self, python: str, read: Sequence[str], files: Sequence[str]) -> None:
+        self.paths: Final = {**dict.fromkeys(read, False), **dict.fromkeys([os.getcwd(), *files], True)}
         self.umask: Final = os.umask(0o077)
         os.umask(self.umask)
         self.installation: Final = get_own_installation()
@@ -86,11 +90,14 @@ class Setup:
         self._cache_id = ""
 
     async def is_shared(self) -> bool:
-        """Return whether the host sees the program's directory and environment."""
+        """Return whether the host sees the program's paths and environment."""
         program = await asyncio.shield(self._supplies.program)
         if not await sameness.has_environment(self._shell, sameness.build_description(program.python), program):
             return False
-        return await sameness.has_directory(self._shell, self._supplies.directory, program.python)
+        for path, is_written in self._supplies.paths.items():
+            if not await sameness.has_path(self._shell, path, program.python, is_written=is_written):
+                return False
+        return True
 
     async def prepare_in_place(self) -> Plan:
         program = await asyncio.shield(self._supplies.program)

@@ -41,6 +41,14 @@ done
 exit
 }}
 """
+#: A queued job reads no input, and sshd does not end a command whose client has gone. So on a login node, this filter
+#: precedes the scheduler's command. Until the job has started, it expects a line now and then, and otherwise ends the
+#: session's processes. ``read`` does not read ahead. The quoting is also valid in csh.
+QUEUE_GUARD: Final = (
+    rf"""sh -c 'while line=$(timeout {_READ_LIMIT_S} sh -c "IFS= read -r one && printf %s \"\$one\""); """
+    r"""do [ "$line" = waiting ] || printf "%s\n" "$line"; """
+    r"""case $line in *job-has-started*) exec cat;; esac; done; kill 0'"""
+)
 #: A transfer starts with pieces that fit the time limit at 10 kB/s. They grow while they take less than ``_PIECE_S``.
 _FIRST_PIECE_BYTES: Final = 400_000
 _MAX_PIECE_BYTES: Final = 16_000_000
@@ -63,7 +71,8 @@ class Shell:
         errors: The last lines of the command's stderr.
     """
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, process: asyncio.subprocess.Process, *, has_guard: bool) -> None:
+        self._has_guard: Final = has_guard
         assert process.stdin is not None and process.stdout is not None  # noqa: S101, PT018
         self.pipes: Final[Socket] = (process.stdout, process.stdin)
         self.host = ""
@@ -83,12 +92,20 @@ class Shell:
             )
         except OSError as exc:
             raise HostError(f"cannot run {command[0]}: {exc.strerror}") from None
-        return cls(process)
+        return cls(process, has_guard=QUEUE_GUARD in command)
 
     async def wait_for_start(self) -> None:
         """Wait for the shell, for as long as its prompts or its scheduler's queue take."""
         self.pipes[1].write(f"marker={self._marker}; {_LOOP}".encode())
-        await self._read_answer()
+        if not self._has_guard:
+            await self._read_answer()
+            return
+        reassuring = asyncio.create_task(self._reassure_guard())
+        try:
+            await self._read_answer()
+        finally:
+            reassuring.cancel()
+        await self.run(": job-has-started")
 
     async def run(self, script: str) -> tuple[int, str]:
         """Return a script's status and output. It must not read its input."""
@@ -135,6 +152,11 @@ class Shell:
     async def wait_for_errors(self) -> None:
         """Let a command that is ending finish its last messages."""
         await asyncio.wait([self._error_reader], timeout=_EXIT_S)
+
+    async def _reassure_guard(self) -> None:
+        while not self.pipes[1].is_closing():
+            self.pipes[1].write(b"waiting\n")
+            await asyncio.sleep(PING_INTERVAL_S)
 
     async def _ping(self) -> None:
         with contextlib.suppress(HostError):  # the next request fails too

@@ -30,7 +30,7 @@ class Program(NamedTuple):
         directory: The hub's own directory, which is removed when the program ends.
         python: The program's interpreter.
         command: Its working directory and arguments.
-        grants: The values of ``--grant``.
+        grants: The values of ``--grant``. ``read`` and ``files`` have those of the two other options.
         ended: It is set when the program has ended.
     """
 
@@ -39,6 +39,8 @@ class Program(NamedTuple):
     python: str
     command: str
     grants: list[str]
+    read: list[str]
+    files: list[str]
     ended: Future[None]
 
 

@@ -17,6 +17,7 @@ from swarm.content.manifest import ContentRef
 from swarm.dropin.lanes.places import OtherMachines
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.routes import PickledRoute
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import open_hub
@@ -56,25 +57,29 @@ class OwnHosts(OtherMachines):
             self._hub.check()
             run.closed.sleep(_CHECK_INTERVAL_S)
         self._run = run
-        if self._hub.check():
-            self.keep_in_place()
+        if self._hub.check().are_all_in_place:
+            self._use_only_in_place()
         return super().wait_for_processes(run)
 
-    def keep_in_place(self) -> bool:
+    def keep_in_place(self, reason: Exception) -> bool:
         if self.is_in_place or self._run is None or not self._count(self._run, [IN_PLACE_LABEL]).workers:
             return False
-        self.is_in_place = True
-        self._labels = (*self._labels, IN_PLACE_LABEL)
-        self._code = None
+        NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n  {reason}")
+        self._use_only_in_place()
         return True
+
+    def _use_only_in_place(self) -> None:
+        if not self.is_in_place:
+            self.is_in_place = True
+            self._labels = (*self._labels, IN_PLACE_LABEL)
+            self._code = None
 
     def recount(self, run: Run) -> None:
         self._hub.check()
         super().recount(run)
 
     def announce(self, layer: Layer, state: State) -> None:
-        assert self._run is not None  # noqa: S101 -- a worker has joined
-        if layer.imported and self._imitates_fork and self._count(self._run, [IN_PLACE_LABEL]).workers:
+        if layer.imported and self._imitates_fork and self._hub.check().may_run_in_place:
             raise ConfigurationError(  # the statements could overwrite the program's real files
                 f"{list_names(layer.imported)} cannot be pickled, and a host would have to run the script again",
                 hint="create such objects in the pool's initializer",
@@ -85,8 +90,8 @@ class OwnHosts(OtherMachines):
     def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
         try:
             return super().find_route(name, state, run, snapshot)
-        except (ConfigurationError, NeedsThisMachine):
-            if not self.keep_in_place():
+        except (ConfigurationError, NeedsThisMachine) as exc:
+            if not self.keep_in_place(exc):
                 raise
         return super().find_route(name, state, run)
 

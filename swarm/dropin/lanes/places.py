@@ -354,7 +354,7 @@ class OtherMachines(SharedSwarm):
             gaps=self.gaps,
         )
 
-    def keep_in_place(self) -> bool:
+    def keep_in_place(self, reason: Exception) -> bool:
         """Give up the workers that would need files or packages, and return whether that has left any others."""
         return False
 
@@ -422,7 +422,7 @@ class ThisMachine(LocalSwarm):
         if self._starter is not None:  # the standard pools also terminate their processes without an exception
             self._starter.close(Ending.EXIT if is_graceful else Ending.KILL)
 
-    def keep_in_place(self) -> bool:
+    def keep_in_place(self, reason: Exception) -> bool:
         return False
 
     def check(self, data: bytes, subject: str) -> None:

@@ -138,8 +138,8 @@ class Sender:
             self._measure = measure
         try:
             self._send_files(map_key, arguments)
-        except ConfigurationError:
-            if not (self.place.is_in_place or self.place.keep_in_place()):
+        except ConfigurationError as exc:
+            if not (self.place.is_in_place or self.place.keep_in_place(exc)):
                 raise
             self._tracker = None  # calls that run in place need no list of the files
             self._files = shared_files.Version()

@@ -54,7 +54,8 @@ def launch_program(
         variables["PYTHONHASHSEED"] = str(_choose_hash_seed(arguments, is_resumed=options["resume"]))
     if not is_dry_run:
         if places:
-            launch["hub"] = Hub.start(places, options["grant"], [python, *arguments], launch["installation"]).directory
+            access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
+            launch["hub"] = Hub.start(places, [python, *arguments], launch["installation"], **access).directory
         is_dormant = not has_root or bool(resolve_with_local(options["with_local"], places))
         launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)

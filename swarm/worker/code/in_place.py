@@ -26,13 +26,13 @@ class Program(msgspec.Struct, frozen=True):
     Attributes:
         python: The program's interpreter, which has the same version as the worker's.
         variables: The environment of its calls.
-        directory: A directory that this host shares with the program's.
+        paths: The paths that this host has been seen to share with the program's.
         records: The file to which calls append their records.
     """
 
     python: str
     variables: dict[str, str]
-    directory: str
+    paths: list[str]
     records: str
 
 
@@ -57,7 +57,7 @@ class InPlaceProcess(GuestProcess):
     ) -> None:
         self._program: Final = program
         (directory / LAYOUT_FILE).write_bytes(layout.encode())
-        paths = json.dumps([program.directory, program.records])
+        paths = json.dumps([program.paths, program.records])
         super().__init__(directory, None, {**variables, IN_PLACE_VARIABLE: paths}, capture)
 
     def _lay_out(self, _environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:

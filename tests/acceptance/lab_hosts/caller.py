@@ -52,7 +52,7 @@ class Caller:
             try:
                 yield terminal
             except BaseException as exc:
-                exc.add_note(terminal.output)
+                exc.add_note("\n".join(terminal.lines))
                 raise
 
     def run(self, *arguments: str, within_s: float = TEST_TIMEOUT_S) -> list[str]:

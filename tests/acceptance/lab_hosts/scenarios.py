@@ -191,7 +191,7 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
             if ending == "a lost network":
                 with lab.disconnected():
                     figures[f"s after {ending}"] = _wait_until_clean(lab)
-                    assert not cluster.list_jobs()
+                    until(lambda: not cluster.list_jobs(), "no batch job", within_s=10)
                 continue
             if ending == "Ctrl-C":
                 terminal.type("\x03")

@@ -6,6 +6,7 @@ import os
 import random
 import socket
 import struct
+import sys
 
 import pytest
 
@@ -116,7 +117,18 @@ async def test_a_copy_of_the_directory_does_not_count_as_shared(tmp_path):
 
     for command, is_shared in ((["sh"], True), (with_copy, False)):
         async with open_shell(*command) as shell:
-            assert await sameness.has_directory(shell, str(tmp_path / "work"), "python3") is is_shared
+            assert (
+                await sameness.has_path(shell, str(tmp_path / "work/new"), sys.executable, is_written=True) is is_shared
+            )
+
+
+async def test_a_host_gets_no_other_variables_before_it_is_known_to_share_the_files(tmp_path, monkeypatch):
+    async with open_shell("sh", "-c", f"tee {tmp_path}/received | sh") as shell:
+        monkeypatch.setenv("DB_PW", "hunter2")
+        await sameness.has_environment(shell, ["false"], None)
+
+    assert "export HOME=" in (tmp_path / "received").read_text()
+    assert "hunter2" not in (tmp_path / "received").read_text()
 
 
 async def test_secret_variables_and_those_of_the_login_stay_here(monkeypatch):

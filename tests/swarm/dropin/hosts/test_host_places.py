@@ -4,6 +4,7 @@ import pytest
 
 from swarm.dropin.hosts.commands import build_command
 from swarm.dropin.hosts.places import Place, resolve_places
+from swarm.dropin.hosts.shell import QUEUE_GUARD
 from swarm.dropin.options import parse_options
 from swarm.errors import ConfigurationError
 
@@ -31,6 +32,7 @@ def test_the_variable_is_only_a_default(monkeypatch):
         ({"on": "-oProxyCommand=x"}, "expected a host's name"),
         ({"on": "0*a"}, "expected a host's name"),
         ({"on": "srun"}, "taken for a host's name"),
+        ({"on": "ssh login salloc -c8"}, "would not connect"),
         ({"on": "analysis.py"}, "before the script"),
         ({"on": "ssh 'a"}, "no closing quotation"),
         ({"on": "300*srun -c1"}, "at most 256"),
@@ -52,7 +54,7 @@ def test_a_login_node_does_not_take_part_by_default(value, takes_part):
     assert parse_options(on=value, with_local=not takes_part).with_local is not takes_part
 
 
-def test_only_a_remote_command_is_tied_to_its_client():
+def test_only_a_remote_scheduler_is_tied_to_its_client():
     assert build_command(Place("lab1")) == ["ssh", "-T", "lab1", "sh"]
     assert build_command(Place("ssh lab1 -p 22")) == ["ssh", "-T", "lab1", "-p", "22", "sh"]
     assert build_command(Place("srun -c8")) == ["srun", "-c8", "sh"]
@@ -60,5 +62,4 @@ def test_only_a_remote_command_is_tied_to_its_client():
     command = build_command(Place("ssh -J gate login srun -c8"))
 
     assert command[:5] == ["ssh", "-T", "-J", "gate", "login"]
-    assert "kill 0" in command[5]
-    assert command[6:] == ["srun", "-c8", "sh"]
+    assert command[5:] == [QUEUE_GUARD, "|", "(", "srun", "-c8", "sh", ";", "kill", "0", ")"]
