@@ -49,8 +49,12 @@ RELEASES = [
 ]
 #: The list page and the number of each item, in the site's order.
 ITEMS = [(SITE + page, item) for page, items in PAGES.items() for item in items]
+#: pytest reorders tests that share a module-scoped parameter. Each case is unique, so that it groups them only by
+#: format and starts each root once.
 INTERRUPTED = [
-    pytest.param(data_format, command, output, marks=marks, id=f"format_{data_format}-{command.name}-{output}")
+    pytest.param(
+        data_format, (data_format, command, output), marks=marks, id=f"format_{data_format}-{command.name}-{output}"
+    )
     for data_format, marks in FORMATS.items()
     for command in recorded.COMMANDS
     for output in command.outputs
@@ -152,16 +156,16 @@ def check_markdown(output: str) -> None:
     assert re.findall(r"Teas of shelf (\d)", text) == [page[-1] for page in PAGES]
 
 
-@pytest.mark.parametrize(("root", "command", "output"), INTERRUPTED, indirect=["root"], scope="module")
+@pytest.mark.parametrize(("root", "case"), INTERRUPTED, indirect=["root"], scope="module")
 def test_an_interrupted_command_writes_each_result_once(
     root: Root,
-    command: Command,
-    output: str,
+    case: tuple[int, Command, str],
     *,
     request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
+    _, command, output = case
     home = command.locate(root.scene.directory, output)
     enter(home, root, monkeypatch)
     jobs = list_jobs(root)
