@@ -98,6 +98,7 @@ class FakeApi:
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+            disable_nagle_algorithm = True  # or each body waits 40 ms for the headers to be acknowledged
 
             def do_GET(self) -> None:
                 length = int(self.headers.get("content-length", 0))

@@ -127,7 +127,8 @@ class Kubo:
         try:
             self.port = int(address.read_text().rsplit("/", 1)[1])
             headers = {} if self.secret is None else {"Authorization": f"Bearer {self.secret}"}
-            return httpx.post(f"{self.url}/api/v0/id", headers=headers, timeout=TEST_TIMEOUT_S).is_success
+            url = f"{self.url}/api/v0/id"
+            return httpx.post(url, headers=headers, verify=False, timeout=TEST_TIMEOUT_S).is_success  # noqa: S501
         except (OSError, IndexError, ValueError, httpx.TransportError):  # not written yet, or not listening yet
             return False
 

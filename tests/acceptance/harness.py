@@ -228,6 +228,7 @@ class RootApi:
         self.url = url
         self.netns = netns
         headers = {"Authorization": f"Bearer {key}"} if key else {}
+        verify = verify and url.startswith("https:")  # loading the CA certificates is slow
         self._http = httpx.Client(base_url=url, headers=headers, timeout=timeout_s, trust_env=False, verify=verify)
 
     def close(self) -> None:

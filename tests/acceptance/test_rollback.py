@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
+from tests.acceptance.harness import AWAIT_NOBODY, Root, Scene, Worker, noop, until
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_paid import REWARD, Paid, paying_on
 from tests.postgres import postgres_cluster, running_standby
@@ -60,7 +60,7 @@ def check_paid_job_balances(
         take_copy: Copies the root's ledger, and returns a function that makes the root use the copy.
         ledger: The options that select the ledger.
     """
-    root = scene.root(*paid.options, *ledger)
+    root = scene.root(*paid.options, *ledger, waits=AWAIT_NOBODY)
     location = ("--data", str(root.data), *ledger)
     tasks = [noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)]
     job = root.api.submit(tasks, settle=settle, budget_wei=str(TASKS * REWARD))["job"]

@@ -22,7 +22,7 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import IntentKind, TxState
-from tests.acceptance.harness import Root, Scene, until
+from tests.acceptance.harness import AWAIT_NOBODY, Root, Scene, until
 from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
@@ -64,7 +64,7 @@ def _restore(dump: Path, database: str) -> None:
 
 def _start_root(scene: Scene, home: Path, *options: str) -> Root:
     (home / recorded.ROOT_DATA).rename(scene.directory / "root-data")
-    return scene.root(*recorded.ROOT_OPTIONS, *options)
+    return scene.root(*recorded.ROOT_OPTIONS, *options, waits=AWAIT_NOBODY)  # the recorded workers never return
 
 
 def _check_responses(root: Root, home: Path) -> None:

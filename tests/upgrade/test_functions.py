@@ -13,7 +13,7 @@ from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from swarm.client import Client
 from swarm.content.call_values import from_json
-from tests.acceptance.harness import Scene, until
+from tests.acceptance.harness import AWAIT_NOBODY, Scene, until
 from tests.patience import TEST_TIMEOUT_S
 from tests.upgrade.pool_program import CALLS_BEFORE_STALL, LONG_TEXT, PRICES, TEXTS, VALUES
 from tests.upgrade.snapshot import without_new_fields
@@ -40,7 +40,7 @@ def open_recorded_swarm(request, archive_name, ledger):
         engine.dispose()
         options += ("--ledger", database)
     with Scene(home) as scene:
-        yield scene.root(*options)
+        yield scene.root(*options, waits=AWAIT_NOBODY)
 
 
 @pytest.fixture(

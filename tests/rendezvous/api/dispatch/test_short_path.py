@@ -3,6 +3,7 @@
 import pytest
 
 from rendezvous.policy.leases import FIRST_LEASE_S, MIN_LEASE_S
+from rendezvous.store.cleanup import CLOCK_MARGIN_S
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES
 from swarm.content.bundle import encode_bundles
 from swarm.content.cid import raw_cid
@@ -69,7 +70,8 @@ async def test_only_a_larger_record_is_written_to_the_store(tmp_path, excess):
         assert raw_cid(record) in completions.data["blocks"]
 
 
-async def test_equal_records_last_until_their_last_job_is_deleted(tmp_path, database):
+async def test_equal_records_last_until_their_last_job_is_deleted(tmp_path, database, monkeypatch):
+    monkeypatch.setattr("rendezvous.store.cleanup.CLUSTER_CLOCK_MARGIN_S", CLOCK_MARGIN_S)  # there is only one clock
     async with running_api(tmp_path, ledger=database) as api, open_session(api, await api.worker("alice")) as session:
         first, second = await run_call(api, session, ONE), await run_call(api, session, ONE)
 
