@@ -22,6 +22,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_long
+from tests.unsynced import skip_ledger_syncs
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries new examples.
 settings.register_profile(
@@ -43,6 +44,8 @@ gc.set_threshold(20_000)
 
 # By default, structlog draws each traceback with all its local variables, which takes up to a second.
 structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
+
+skip_ledger_syncs()
 
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
 

@@ -29,6 +29,7 @@ from typing import Any, Final
 from tests.acceptance.netns import Namespace
 from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
+from tests.unsynced import skip_ledger_syncs
 
 MAIN: Final = {"swarm": "swarm.cli.swarm", "swarm-worker": "swarm.cli.worker.program", "swarm-root": "rendezvous.cli"}
 #: Modules that a running root or worker needs.
@@ -182,10 +183,24 @@ def _serve(connection: socket.socket) -> dict[str, Any] | None:
         return request
 
 
+def _exit_early(exit_codes: list[object]) -> None:
+    """Exit once threads and the other exit handlers have finished.
+
+    The interpreter would then destroy every preloaded module, which takes longer than most commands.
+    """
+    if exit_codes and isinstance(code := exit_codes[0] or 0, int):
+        with contextlib.suppress(OSError, ValueError):  # the interpreter reports a broken stream
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(code)
+
+
 def main() -> int | None:
     """Run the fork server or, in a forked child, the requested program."""
     for module in PRELOADED_MODULES:
         importlib.import_module(module)
+    if "PYTEST_VERSION" in os.environ:  # benchmarks use this server too
+        skip_ledger_syncs()
     assert len(os.listdir("/proc/self/task")) == 1, "an import started a thread, which would not survive a fork"
     gc.collect()
     gc.freeze()  # keeps the collector from touching copy-on-write pages
@@ -204,4 +219,10 @@ def main() -> int | None:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    _exit_codes: list[object] = []
+    atexit.register(_exit_early, _exit_codes)  # handlers run in reverse order
+    try:
+        sys.exit(main())
+    except SystemExit as exc:
+        _exit_codes.append(exc.code)
+        raise

@@ -16,8 +16,15 @@ from rendezvous.ledger.db.schema import build_sqlite_script
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE
 from rendezvous.ledger.db.tables import metadata
 from swarm.errors import LedgerUnavailable
+from tests.unsynced import DURABLE_PRAGMAS
 
 
+@pytest.fixture
+def _durable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rendezvous.ledger.db.sqlite._WRITER_PRAGMAS", DURABLE_PRAGMAS)
+
+
+@pytest.mark.usefixtures("_durable")
 def test_a_ledger_is_durable_and_its_readers_cannot_write(tmp_path: Path) -> None:
     engine = open_engine(str(tmp_path / "ledger.sqlite"))
     migrate(engine)
@@ -68,6 +75,7 @@ def test_both_kinds_of_engine_open_the_same_file(tmp_path: Path, prefix: str, na
     assert open_plain_engine(location).url.database == open_engine(location).url.database
 
 
+@pytest.mark.usefixtures("_durable")
 def test_plain_engine_is_durable_and_its_readers_cannot_write(tmp_path: Path) -> None:
     location = str(tmp_path / "ledger.sqlite")
     engine, reading = open_plain_engine(location), open_plain_engine(location, reading=True)
