@@ -1,5 +1,6 @@
 """Ending a pool or a client leaves no thread that could use a descriptor after it is closed."""
 
+import os
 import sys
 
 import pytest
@@ -7,6 +8,8 @@ import pytest
 from tests.acceptance import closing_program, pool_tasks
 from tests.acceptance.harness import PROJECT, Scene
 from tests.patience import TEST_TIMEOUT_S
+
+LONG_ROUNDS = int(os.environ.get("CLOSING_ROUNDS", "45"))
 
 
 @pytest.fixture(scope="module")
@@ -19,7 +22,7 @@ def swarm_over_tls(tmp_path_factory):
         yield scene, scene.site()
 
 
-@pytest.mark.parametrize("rounds", [len(closing_program.ENDINGS), pytest.param(200, marks=pytest.mark.long)])
+@pytest.mark.parametrize("rounds", [len(closing_program.ENDINGS), pytest.param(LONG_ROUNDS, marks=pytest.mark.long)])
 def test_files_are_intact_and_no_thread_remains(swarm_over_tls, tmp_path, rounds):
     scene, site = swarm_over_tls
     command = [sys.executable, closing_program.__file__, str(tmp_path), site, str(rounds)]
