@@ -12,7 +12,10 @@ import pytest
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "scripts").rglob("README.md")])
-MAX_GUIDE_WORDS = 40_000
+MAX_GUIDE_WORDS = 2_000
+MAX_REFERENCE_WORDS = 4_000
+#: These grow with the product: each has an entry for every command, name or release.
+CATALOGUES = {"commands.md", "python.md", "releases.md"}
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts")
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')
@@ -23,6 +26,10 @@ PYTHON_NAME = re.compile(r"(?<![\w./@-])(?:swarm|rendezvous)(?!\.key\b|\.json\b)
 def read_prose(page: Path) -> str:
     """Read a page without its fenced code blocks."""
     return re.sub(r"(?ms)^ *```.*?^ *```", "", page.read_text())
+
+
+def count_words(page: Path) -> int:
+    return len(page.read_text().split())
 
 
 def find_links(page: Path) -> list[str]:
@@ -88,7 +95,11 @@ def test_the_contents_list_every_page() -> None:
     assert set(DOCS.rglob("*.md")) - listed == {contents}
 
 
-def test_the_guides_stay_short() -> None:
-    words = sum(len(page.read_text().split()) for page in DOCS.glob("*.md"))
+@pytest.mark.parametrize("page", sorted(DOCS.glob("*.md")), ids=lambda page: page.name)
+def test_each_guide_stays_short(page: Path) -> None:
+    assert count_words(page) <= MAX_GUIDE_WORDS, "remove repetition, or move exact rules to docs/reference/"
 
-    assert words <= MAX_GUIDE_WORDS, "remove repetition, or move exact rules to docs/reference/"
+
+@pytest.mark.parametrize("page", sorted(DOCS.glob("reference/*.md")), ids=lambda page: page.name)
+def test_each_reference_page_stays_short(page: Path) -> None:
+    assert page.name in CATALOGUES or count_words(page) <= MAX_REFERENCE_WORDS, "divide the page by topic"
