@@ -8,12 +8,13 @@ import functools
 import math
 import mmap
 import os
+import re
 import signal
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,8 @@ __all__: list[str] = []
 _IS_LINUX: Final = sys.platform == "linux"
 #: Linux accepts one unprivileged change to an autogroup per this interval, across the whole system.
 AUTOGROUP_INTERVAL_S: Final = 0.1
+#: A shell, and bubblewrap, add the number of a fatal signal to this.
+SIGNAL_BASE: Final = 128
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
@@ -31,6 +34,10 @@ _RENAME_EXCHANGE: Final = 2
 _RENAME_NOREPLACE: Final = 1 if _IS_LINUX else 4
 _COPYFILE_ACL_AND_XATTR: Final = 5
 _REUSED_BLOCK_BYTES: Final = 16 * 1024 * 1024
+#: Grid Engine, PBS and LSF give a batch job its number of cores in these variables.
+_CORE_VARIABLES: Final = ("NSLOTS", "NCPUS", "LSB_DJOB_NUMPROC")
+#: The unit of Slurm's variables for memory.
+_MIB: Final = 1024 * 1024
 
 
 def boottime() -> float:
@@ -43,11 +50,52 @@ def boottime() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
+def identify_boot() -> str:
+    """Return a text that differs between running hosts and containers, whatever their names. It is empty on macOS."""
+    try:
+        return f"{Path('/proc/sys/kernel/random/boot_id').read_text().strip()} {os.readlink('/proc/self/ns/uts')}"
+    except OSError:
+        return ""
+
+
 def count_cores() -> int:
-    """Return the number of cores that this process may use, given its CPU affinity and its CPU quota."""
+    """Return the number of cores that this process may use, given its CPU affinity, its quota and its batch job."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    quota = read_cpu_quota()
-    return cores if quota is None else min(cores, math.ceil(quota))
+    return math.ceil(min(filter(None, (cores, read_cpu_quota(), read_allocated_cores(os.environ)))))
+
+
+def read_allocated_cores(environment: Mapping[str, str]) -> int | None:
+    """Return the cores that a batch scheduler has allocated to this process. Many clusters do not enforce that."""
+    if cores := _read_count(environment, "SLURM_CPUS_PER_TASK"):
+        return cores
+    if cores := _read_count(environment, "SLURM_CPUS_ON_NODE"):
+        return max(1, cores // _count_slurm_tasks(environment))
+    return next(filter(None, (_read_count(environment, name) for name in _CORE_VARIABLES)), None)
+
+
+def read_allocated_memory(environment: Mapping[str, str]) -> int | None:
+    """Return the bytes of memory that Slurm has allocated to this process."""
+    if size_mib := _read_count(environment, "SLURM_MEM_PER_NODE"):
+        return size_mib * _MIB // _count_slurm_tasks(environment)
+    if size_mib := _read_count(environment, "SLURM_MEM_PER_CPU"):
+        return size_mib * _MIB * (read_allocated_cores(environment) or 1)
+    return None
+
+
+def _count_slurm_tasks(environment: Mapping[str, str]) -> int:
+    """Return the number of tasks that ``srun`` has started on this node. ``2(x3),1`` describes four nodes."""
+    node = _read_count(environment, "SLURM_NODEID")
+    for tasks, nodes in re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_STEP_TASKS_PER_NODE", "")):
+        node -= int(nodes or 1)
+        if node < 0:
+            return max(1, int(tasks))
+    return 1
+
+
+def _read_count(environment: Mapping[str, str], name: str) -> int:
+    """Return the number in a variable, or 0 if it has none."""
+    text = environment.get(name, "")
+    return int(text) if text.isdecimal() else 0
 
 
 def choose_cpus(count: int, seed: int) -> frozenset[int] | None:
@@ -75,9 +123,11 @@ def read_cpu_quota(filesystem: Path = Path("/")) -> float | None:
 
 
 def read_memory_limit(filesystem: Path = Path("/")) -> int:
-    """Return the bytes of memory that this process and its children may use."""
+    """Return the bytes of memory that this process and its children may use, given its group and its batch job."""
     limits = _read_group_limits(filesystem, "memory", ["memory.max"], ["memory.limit_in_bytes"])
-    return min([os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), *(numbers[0] for numbers in limits)])
+    installed_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    allocated_bytes = read_allocated_memory(os.environ) or installed_bytes
+    return min(installed_bytes, allocated_bytes, *(numbers[0] for numbers in limits))
 
 
 def _read_group_limits(filesystem: Path, controller: str, v2_names: list[str], v1_names: list[str]) -> list[list[int]]:

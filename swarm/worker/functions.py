@@ -19,7 +19,7 @@ from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import FunctionExecutor, LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
 from swarm.functions.watch import Limits
-from swarm.process.platform import choose_cpus, confine_to_cpus, count_cores, read_memory_limit
+from swarm.process.platform import choose_cpus, confine_to_cpus, count_cores, read_allocated_memory, read_memory_limit
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
 from swarm.worker.code.pythons import cache_runtime
@@ -29,6 +29,8 @@ from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 __all__: list[str] = []
 
 CHILDREN_DIRECTORY: Final = "children"
+#: The part of a batch job's memory that is left for the worker's own process.
+OWN_MEMORY_BYTES: Final = 500_000_000
 
 log = structlog.get_logger()
 
@@ -77,9 +79,17 @@ def _apply_limits(settings: WorkerSettings) -> Limits:
         confine_to_cpus([os.getpid()], cpus)
     elif settings.cores is not None:
         log.warning("cores_not_enforced", reason="on this system, --cores limits only the number of processes")
-    if settings.runs_sent_code and settings.max_memory_bytes is None:
-        return Limits(memory_bytes=read_memory_limit() // 2, cpus=cpus)
-    return Limits(memory_bytes=settings.max_memory_bytes, cpus=cpus)
+    return Limits(memory_bytes=choose_memory_limit(settings), cpus=cpus)
+
+
+def choose_memory_limit(settings: WorkerSettings) -> int | None:
+    """Return the limit on the children's memory. A batch job's memory is the worker's alone, unlike a machine's."""
+    if settings.max_memory_bytes is not None:
+        return settings.max_memory_bytes
+    total_bytes = read_memory_limit()
+    if read_allocated_memory(os.environ) is not None and not settings.local_pool:
+        return max(total_bytes // 2, total_bytes - OWN_MEMORY_BYTES)
+    return total_bytes // 2 if settings.runs_sent_code else None
 
 
 def find_children(executors: Executors) -> Children | None:

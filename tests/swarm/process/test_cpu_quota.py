@@ -1,8 +1,16 @@
-"""CPU quotas of control groups."""
+"""The limits of control groups and batch jobs."""
 
 import pytest
 
-from swarm.process.platform import read_cpu_quota, read_memory_limit
+from swarm.process.platform import (
+    count_cores,
+    read_allocated_cores,
+    read_allocated_memory,
+    read_cpu_quota,
+    read_memory_limit,
+)
+from swarm.worker.functions import OWN_MEMORY_BYTES, choose_memory_limit
+from swarm.worker.settings import WorkerSettings
 
 SERVICE = "system.slice/swarm-worker.service"
 
@@ -45,3 +53,36 @@ def test_memory_limit_is_the_lowest_of_the_groups(tmp_path):
     assert read_memory_limit(tmp_path) > 5000
     (group.parent / "memory.max").write_text("5000\n")
     assert read_memory_limit(tmp_path) == 5000
+
+
+@pytest.mark.parametrize(
+    ("variables", "cores", "memory_mib"),
+    [
+        ("", None, None),
+        ("SLURM_CPUS_PER_TASK=4 SLURM_CPUS_ON_NODE=8 SLURM_MEM_PER_CPU=100", 4, 400),
+        ("SLURM_CPUS_ON_NODE=8 SLURM_MEM_PER_NODE=900", 8, 900),
+        ("SLURM_CPUS_ON_NODE=8 SLURM_MEM_PER_NODE=900 SLURM_STEP_TASKS_PER_NODE=2(x3),1 SLURM_NODEID=2", 4, 450),
+        ("SLURM_CPUS_ON_NODE=8 SLURM_MEM_PER_NODE=900 SLURM_STEP_TASKS_PER_NODE=2(x3),1 SLURM_NODEID=3", 8, 900),
+        ("SLURM_CPUS_PER_TASK= SLURM_MEM_PER_NODE=0 NCPUS=all", None, None),
+        ("NSLOTS=3", 3, None),
+        ("NCPUS=5", 5, None),
+        ("LSB_DJOB_NUMPROC=6", 6, None),
+    ],
+)
+def test_allocation_of_a_batch_job(variables, cores, memory_mib):
+    environment = dict(variable.split("=") for variable in variables.split())
+    assert read_allocated_cores(environment) == cores
+    assert read_allocated_memory(environment) == (memory_mib and memory_mib * 2**20)
+
+
+def test_allocation_only_lowers_the_limits(monkeypatch):
+    limits = (count_cores(), read_memory_limit())
+    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "100000")
+    monkeypatch.setenv("SLURM_MEM_PER_NODE", "1000000000")
+    assert (count_cores(), read_memory_limit()) == limits
+
+    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "1")
+    monkeypatch.setenv("SLURM_MEM_PER_NODE", "1200")
+    assert (count_cores(), read_memory_limit()) == (1, 1200 * 2**20)
+    assert choose_memory_limit(WorkerSettings()) == 1200 * 2**20 - OWN_MEMORY_BYTES
+    assert choose_memory_limit(WorkerSettings(max_memory_bytes=5)) == 5
