@@ -23,6 +23,7 @@ from swarm.process.settings import ENVIRONMENT_PREFIX, directory, load, setting
 from swarm.protocol.identity import is_locked
 from swarm.urls.canonical import is_same
 from swarm.worker.code.sandbox import Sandbox
+from swarm.worker.directory import describe_host, find_directory
 from swarm.worker.settings import DEFAULT_DATA, ROOT_PREFIX
 
 __all__ = ["Check", "plan"]
@@ -150,5 +151,7 @@ def _find_default_directories(environment: Mapping[str, str]) -> Iterator[Home]:
         variable = f"{prefix}DATA"
         known = {name: environment[name] for name in (variable, "XDG_DATA_HOME") if name in environment}
         path = load(section, {}, known, prefix=prefix).data.expanduser()
+        if section is _WorkerPaths and variable not in environment:
+            path = find_directory(path, describe_host())
         if os.access(path, os.X_OK) and (home := find_home(path, is_named=variable in environment)) is not None:
             yield home

@@ -27,7 +27,7 @@ from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.families import Family
 from swarm.functions.children import Children, Needs, import_functions
 from swarm.functions.messages import Offered, Request, Response, Setup
-from swarm.functions.process import ChildDied, ChildProcess
+from swarm.functions.process import STOP_WAIT_S, ChildDied, ChildProcess
 from swarm.functions.shares import JobCore
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.functions.stamps import Stamps, list_differences
@@ -74,7 +74,12 @@ class FunctionExecutor:
             if task.reward_wei is not None:
                 activity.reward_wei = int(task.reward_wei)
                 activity.presence.is_paid = activity.reward_wei > 0
-            outcome = await self._run(call, task, tools)
+            try:
+                outcome = await self._run(call, task, tools)
+            except TaskFailed:
+                if activity.was_stopped:
+                    await trio.sleep(STOP_WAIT_S)
+                raise
             activity.presence.earned_wei += activity.reward_wei
             return Execution(outcomes=(outcome,))
 

@@ -37,6 +37,7 @@ class Activity:
         function: The function that is called, or that needs the environment.
         process: The child that a call is starting or using.
         reserved_at: The time since which a call holds ``resources``, or None while it holds none.
+        was_stopped: Whether SIGTERM or SIGHUP has ended the child that it had.
     """
 
     presence: Presence
@@ -50,6 +51,7 @@ class Activity:
     interruption: str = ""
     reward_wei: int = 0
     is_released: bool = False
+    was_stopped: bool = False
 
     @property
     def core_s(self) -> float:
@@ -70,6 +72,7 @@ class Activity:
         """Record that a call has returned its child and its resources."""
         if not self.interruption:  # a pause by the owner must not lower the job's wage
             self.presence.past_core_s += self.core_s
+        self.was_stopped = self.process is not None and self.process.was_stopped
         self.process = None
         self.reserved_at = None
         self.is_released = True

@@ -22,13 +22,17 @@ from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Capture, write_to_log
 from swarm.process.frames import LENGTHS, encode_frame
-from swarm.process.platform import read_resident_bytes
+from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
 
 __all__: list[str] = []
 
 RECEIVE_BYTES: Final = 1024 * 1024
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024
+#: A batch scheduler or a shutdown sends these to every process, in any order.
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
+#: After one of them has ended a process, the failure is held for this long, in case the worker gets the signal too.
+STOP_WAIT_S: Final = 2.0
 
 
 class ChildDied(Exception):
@@ -235,6 +239,11 @@ class ChildProcess:
         for directory in filter(None, (self._directory, *self._used_directories)):
             shutil.rmtree(directory, ignore_errors=True)
 
+    @property
+    def was_stopped(self) -> bool:
+        """True if one of ``STOP_SIGNALS`` has ended a closed process."""
+        return is_stop_code(self._exit_code)
+
     def describe_exit(self) -> str:
         """Describe how a closed process ended, such as ``exited with code 3``."""
         if self.kill_reason is not None:
@@ -248,6 +257,11 @@ class ChildProcess:
             return "was killed by SIGKILL, possibly because it ran out of memory"
         names = {member.value: member.name for member in signal.Signals}
         return f"was killed by {names.get(-code, f'signal {-code}')}"
+
+
+def is_stop_code(exit_code: int | None) -> bool:
+    """Return whether an exit code stands for one of ``STOP_SIGNALS``, also in the form that shells give it."""
+    return any(exit_code in (-number, SIGNAL_BASE + number) for number in STOP_SIGNALS)
 
 
 def _is_empty(directory: Path) -> bool:

@@ -24,7 +24,7 @@ from typing import Final
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER
 from swarm.functions.unshared import list_mount_points
 from swarm.functions.view import View
-from swarm.process.platform import AUTOGROUP_INTERVAL_S, is_fork_safe, lower_priority, set_session_niceness
+from swarm.process.platform import AUTOGROUP_INTERVAL_S, SIGNAL_BASE, is_fork_safe, lower_priority, set_session_niceness
 
 __all__: list[str] = []
 
@@ -40,8 +40,6 @@ WARM_PACKAGES: Final = frozenset({"joblib", "numpy", "pandas", "scipy", "sklearn
 _KEEPER_PID: Final = 2
 _SCRATCH: Final = ("/tmp", "/dev/shm")  # noqa: S108 -- each sandbox has its own
 _MAX_NOTE_BYTES: Final = 4_000_000
-#: A shell, and bubblewrap, add the number of a fatal signal to this.
-SIGNAL_BASE: Final = 128
 
 
 def fork_for_each_job(connection: int, view: View | None, niceness: int) -> None:

@@ -33,6 +33,7 @@ class Service:
     Attributes:
         command: Its arguments, starting with an absolute path. It must report readiness with ``sd_notify``.
         final_exit_codes: The failures that a restart cannot fix. launchd restarts the program regardless.
+        host: The only host that may start it, if others can read its file. launchd ignores this.
 
     Raises:
         ConfigurationError: A value has characters that a service's file cannot hold.
@@ -44,6 +45,7 @@ class Service:
     environment: Mapping[str, str]
     stop_timeout_s: int
     final_exit_codes: tuple[int, ...]
+    host: str | None = None
 
     def __attrs_post_init__(self) -> None:
         texts = {repr(word): word for word in self.command}
@@ -104,6 +106,7 @@ class Systemd:
         lines = [
             "[Unit]",
             f"Description={_escape_specifiers(service.description)}",
+            *([f"ConditionHost={_escape_specifiers(service.host)}"] if service.host else []),
             "",
             "[Service]",
             "Type=notify",

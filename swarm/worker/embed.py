@@ -24,7 +24,7 @@ from swarm.executors.function import Function, to_executor
 from swarm.executors.function import FunctionExecutor as FunctionExecutor  # noqa: PLC0414 -- its documented location
 from swarm.executors.registry import check_kind, check_version
 from swarm.process.logs import configure_unless_done
-from swarm.worker.settings import WorkerSettings
+from swarm.worker.settings import DEFAULT_DATA, WorkerSettings
 from swarm.worker.start import start
 
 
@@ -58,8 +58,9 @@ class Worker:
             SwarmError: the worker failed. The exception's ``hint`` suggests a fix.
         """
         configure_unless_done(self._settings.log_level)
+        is_default_data = self._settings.data is DEFAULT_DATA
         try:
-            start(self._settings, self._link, say=say, executors=self._executors)
+            start(self._settings, self._link, say=say, executors=self._executors, is_default_data=is_default_data)
         except DirectoryLocked as exc:
             hint = 'stop that process, or pass settings=WorkerSettings(data=Path("my-worker")) to use another directory'
             raise DirectoryLocked(str(exc), hint=hint) from None

@@ -89,7 +89,8 @@ class WorkerSettings:
         unit="tasks",
     )
     data: Path = setting(
-        "directory for keys, results and the journal, one per worker; the default follows XDG_DATA_HOME",
+        "directory for keys, results and the journal, one per worker; the default follows XDG_DATA_HOME, "
+        "and differs between hosts that share that",
         default=DEFAULT_DATA,
         parse=directory,
         in_data_home=True,
@@ -194,10 +195,10 @@ class WorkerSettings:
         unit="requests",
     )
     host_concurrency: int | None = setting(
-        "maximum number of requests in flight per site, lowered while the site slows down; 16 unless --slots is set",
+        "maximum number of requests in flight per site, lowered while the site slows down",
         default=None,
         parse=count(1, MAX_SLOTS),
-        unit="requests",
+        unit="16 unless --slots is set",
     )
     keep_results: bool = setting(
         "keep a copy of accepted results, from which the root can recover lost ones", default=True, parse=switch

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -26,6 +27,7 @@ from swarm.process.suspension import suspend_with_descendants
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
+from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.last_run import record_options
 from swarm.worker.p2p import check_peer_options
@@ -41,6 +43,8 @@ log = structlog.get_logger()
 #: Stop requests after the second have no further effect.
 MAX_STOPS: Final = 8
 CA_BUNDLE_FILE: Final = "trusted.pem"
+#: The time in which a host that has just locked a directory records its name there.
+RECORD_WAIT_S: Final = 1.0
 
 
 def start(
@@ -53,11 +57,13 @@ def start(
     show_status: Callable[[WorkerStatus], None] | None = None,
     options: Mapping[str, str] | None = None,
     on_joined: Callable[[], None] | None = None,
+    is_default_data: bool = False,
 ) -> None:
-    """Run a worker in this process until it has drained after SIGINT or SIGTERM.
+    """Run a worker in this process until it has drained after SIGINT, SIGTERM or SIGHUP.
 
     ``show_status`` is called once per second. If it is given, the startup summary is not passed to ``say``.
-    ``record_options`` describes ``options``, and ``run`` describes ``on_joined``.
+    ``record_options`` describes ``options``, and ``run`` describes ``on_joined``. With ``is_default_data``, this
+    host gets a directory of its own if another has ``settings.data``.
 
     Raises:
         SwarmError: the worker failed.
@@ -70,7 +76,6 @@ def start(
         log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
         settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
-    directory = settings.data.expanduser()
 
     def run_locked(reporter: StatusReporter) -> None:
         nonlocal settings, parser_process
@@ -96,15 +101,43 @@ def start(
 
     with ExitStack() as stack:
         stack.callback(signal.signal, signal.SIGTSTP, signal.signal(signal.SIGTSTP, suspend_with_descendants))
-        try:
-            retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
-        except DirectoryLocked as exc:
-            exc.hint = describe_stale_worker(directory) or exc.hint
-            raise
+        directory = _lock(settings.data.expanduser(), stack, is_default=is_default_data)
+        settings = attrs.evolve(settings, data=directory)
         if options is not None:
             record_options(directory, options)
         reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))
         retry_while_disk_is_full(lambda: run_locked(reporter), directory)
+
+
+def _lock(directory: Path, stack: ExitStack, *, is_default: bool) -> Path:
+    """Lock this host's directory until the stack is closed, and return it."""
+    host = describe_host()
+    if is_default:
+        directory = claim_directory(directory, host)
+    try:
+        retry_while_disk_is_full(lambda: stack.enter_context(lock_directory(directory)), directory)
+    except DirectoryLocked as exc:
+        if is_default:
+            time.sleep(RECORD_WAIT_S)
+            if find_directory(directory, host) != directory:
+                return _lock(directory, stack, is_default=True)
+        raise _explain_lock(exc, directory) from None
+    record_host(directory, host)
+    return directory
+
+
+def _explain_lock(error: DirectoryLocked, directory: Path) -> DirectoryLocked:
+    if other := find_other_host(directory, describe_host()):
+        hint = f"its worker is that of the host {other}; omit --data to give this host its own directory"
+    elif "SLURM_JOB_ID" in os.environ:
+        hint = (
+            "one worker uses all cores of its task, so start one on each host: srun --ntasks-per-node=1 -c CORES\n"
+            "to run several on a host, give each a directory:\n"
+            "srun sh -c 'swarm-worker LINK --data ~/workers/$SLURM_JOB_ID-$SLURM_PROCID'"
+        )
+    else:
+        return DirectoryLocked(str(error), hint=describe_stale_worker(directory) or error.hint)
+    return DirectoryLocked(str(error), hint=hint)
 
 
 def _restore_payout(settings: WorkerSettings, identity: Identity) -> WorkerSettings:
@@ -164,7 +197,10 @@ async def _run(
         working.set()
         notify_ready()
 
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+    numbers = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
+        numbers.append(signal.SIGHUP)
+    with trio.open_signal_receiver(*numbers) as signals:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)

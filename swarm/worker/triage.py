@@ -7,11 +7,12 @@ from http import HTTPStatus
 import attrs
 import trio
 
+from swarm.content.calls import is_call
 from swarm.model import Reason
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.network_check import NetworkCheck
-from swarm.worker.results import Executed, Failure, Result
+from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS
 from swarm.worker.site_check import SiteCheck
 
@@ -33,7 +34,9 @@ class Triage:
     async def take(self, result: Result) -> None:
         """Pass a result on, after any check that it needs."""
         task = result.grant.task
-        if not task.urls or not self.machine.has_fetched(result.grant.fence):
+        if self.machine.is_terminated and isinstance(result, Failure) and is_call(task.kind, has_urls=bool(task.urls)):
+            result = Deferred(grant=result.grant, detail=f"the worker is stopping: {result.detail}", retry_after_s=0.0)
+        elif not task.urls or not self.machine.has_fetched(result.grant.fence):
             pass  # a check must not contact a site that the worker itself never requested
         elif isinstance(result, Executed):
             self._record_responses(result)

@@ -10,7 +10,7 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from swarm.eth.amounts import compute_wage
+from swarm.eth.amounts import compute_wage, show_wei
 from swarm.functions.children import Children
 from swarm.functions.presence import Presence
 from swarm.wire.workers import MAX_LEFT_JOBS, Stall, TaskFilter
@@ -60,6 +60,13 @@ def is_underpaid(presence: Presence, minimum_wei: int, used_trial_s: float = 0.0
     return is_judged and (presence.wage_wei or 0) < minimum_wei
 
 
+def _log_departure(presence: Presence, minimum_wei: int) -> None:
+    wage_wei = presence.wage_wei or 0
+    pay = f"{show_wei(wage_wei)} per core-hour" if wage_wei else "nothing"
+    reason = f"it pays {pay}, and --min-wage is {show_wei(minimum_wei)}"
+    log.warning("job_left", job=presence.job, wage_wei=str(wage_wei), min_wage_wei=str(minimum_wei), reason=reason)
+
+
 async def leave_underpaid_jobs(
     minimum_wei: int, children: Children, machine: StateMachine, stall: Callable[[str, Stall], None]
 ) -> None:
@@ -75,7 +82,7 @@ async def leave_underpaid_jobs(
             elif job not in rules.left_jobs:
                 if not is_underpaid(presence, minimum_wei, totals.measure_trial(presence.requester, minimum_wei)):
                     continue
-                log.warning("job_left", job=job, wage_wei=str(presence.wage_wei or 0), min_wage_wei=str(minimum_wei))
+                _log_departure(presence, minimum_wei)
                 rules = replace(rules, left_jobs=(*rules.left_jobs, job)[-MAX_LEFT_JOBS:])
                 machine.hello = replace(machine.hello, filter=rules)
             await children.end_job(job, "the job pays less than this worker's --min-wage")

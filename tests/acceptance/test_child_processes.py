@@ -1,5 +1,7 @@
 """The child processes of a real ``swarm-worker --tasks``."""
 
+import contextlib
+import os
 import re
 import signal
 
@@ -61,6 +63,26 @@ def test_cancelling_a_call_or_killing_the_worker_ends_its_processes(scene, root,
     _, pids = start_hanging(root, tmp_path / "killed")
     alice.kill()
     wait_for_exit(pids)
+
+
+@pytest.mark.parametrize(("number", "is_worker_first"), [(signal.SIGHUP, True), (signal.SIGTERM, False)])
+def test_signal_to_every_process_costs_no_attempt(scene, root, tmp_path, number, is_worker_first):
+    alice = scene.worker(root, *OPTIONS, name="alice")
+    job, pids = start_hanging(root, tmp_path / "pids")
+
+    if is_worker_first:
+        alice.process.signal(number)
+        until(lambda: alice.process.events("drain_began"), "the worker to drain")
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):  # it has ended with its parent
+            os.kill(pid, number)
+    if not is_worker_first:
+        wait_for_exit(pids)
+        alice.process.signal(number)
+
+    assert alice.process.wait(TEST_TIMEOUT_S) == 0
+    assert [(task["status"], task.get("attempts", 0)) for task in root.api.tasks_of(job)] == [("pending", 0)]
+    assert not alice.process.events("task_failed")
 
 
 def test_workers_share_slow_calls_and_finish_them_after_ctrl_c(scene, root, tmp_path):

@@ -7,7 +7,6 @@ the total of per-task rewards, so ``wallet`` also asks it.
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -17,13 +16,14 @@ import click
 
 from swarm.cli.tables import print_pairs
 from swarm.cli.worker.confirmation import Confirm
+from swarm.cli.worker.options import load_settings
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
 from swarm.formatting.terminal import fit
 from swarm.process.command_line import Command, setting_option
-from swarm.process.settings import declared, load
-from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
+from swarm.process.settings import declared
+from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from swarm.eth.chain_reader import ChainReader
@@ -427,7 +427,7 @@ def _gas_key(file: Path) -> bytes:
 
 
 def _load_settings(options: Mapping[str, Any]) -> WorkerSettings:
-    return load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
+    return load_settings(options)
 
 
 def _read_accounts(directory: Path) -> list[tuple[StoredAccount, StoredVoucher | None]]:

@@ -2,17 +2,34 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import Any, Final
 
+import attrs
+
 from swarm.formatting import shell
 from swarm.process.command_line import setting_option
-from swarm.process.settings import Declared, declared, split_values
-from swarm.worker.settings import WorkerSettings
+from swarm.process.settings import Declared, declared, load, split_values
+from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
 __all__: list[str] = []
 
 data_option: Final = setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))
+
+
+def load_settings(given: Mapping[str, Any]) -> WorkerSettings:
+    """Return the settings of this host's worker."""
+    from swarm.worker.directory import describe_host, find_directory  # --help does not need it
+
+    settings = load(WorkerSettings, given, os.environ, other_prefixes=(ROOT_PREFIX,))
+    if not has_default_data(given):
+        return settings
+    return attrs.evolve(settings, data=find_directory(settings.data, describe_host()))
+
+
+def has_default_data(given: Mapping[str, Any]) -> bool:
+    return given.get("data") is None and "SWARM_DATA" not in os.environ
 
 
 def list_arguments(setting: Declared, given: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:

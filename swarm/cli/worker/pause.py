@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -10,12 +9,11 @@ from typing import Any, Final
 
 import click
 
-from swarm.cli.worker.options import data_option, suggest_command
+from swarm.cli.worker.options import data_option, load_settings, suggest_command
 from swarm.errors import ConfigurationError
 from swarm.process.command_line import Command
-from swarm.process.settings import load
 from swarm.protocol.identity import is_locked, read_address
-from swarm.worker.settings import PAUSE_FILE, RELEASE_FILE, ROOT_PREFIX, WorkerSettings
+from swarm.worker.settings import PAUSE_FILE, RELEASE_FILE
 from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
 __all__: list[str] = []
@@ -93,6 +91,6 @@ def _wait_for_status(directory: Path, is_confirmed: Callable[[WorkerStatus], obj
 
 
 def _find_directory(options: dict[str, Any]) -> Path:
-    directory = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)).data.expanduser()
+    directory = load_settings(options).data.expanduser()
     read_address(directory)  # fails if this is not a worker's directory
     return directory

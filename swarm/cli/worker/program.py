@@ -18,14 +18,14 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
-from swarm.cli.worker.options import data_option, describe_options
+from swarm.cli.worker.options import data_option, describe_options, has_default_data, load_settings
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
-from swarm.process.settings import declared, load
-from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
+from swarm.process.settings import declared
+from swarm.worker.settings import WorkerSettings
 
 __all__: list[str] = []
 
@@ -75,6 +75,7 @@ _LOCAL: Final = "local"
 
 #: Options are identified by their ``WorkerSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
+    "Functions": ("accept_code", "code_senders", "grants", "sandbox", "tasks", "processes"),
     "Worker": (
         "discover",
         "name",
@@ -90,7 +91,6 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "ca_file",
         "grace_s",
     ),
-    "Functions": ("accept_code", "code_senders", "grants", "sandbox", "tasks", "processes"),
     "Limits": (
         "cores",
         "max_memory_bytes",
@@ -128,11 +128,12 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    common_options="--tasks --cores --discover --name --data --max-disk --hours --payout --concurrency --bandwidth "
-    "--render --contact",
+    common_options="--accept-code --tasks --cores --discover --name --data --max-disk --hours --payout --concurrency "
+    "--bandwidth --render",
     tables={"Commands": COMMANDS, "Exit codes": EXIT_CODES},
     examples=[
-        ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
+        ("join a swarm, and run its programs", "swarm-worker 'https://root.example/join#INVITE.KEYID' --accept-code"),
+        ("only fetch web pages", "swarm-worker LINK"),
         ("run the @swarm.task functions in words.py", "swarm-worker LINK --tasks words --processes 4"),
         ("rejoin the last swarm", "swarm-worker"),
         ("choose a swarm on the local network", "swarm-worker --discover"),
@@ -148,7 +149,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),
         ("connect only to the root, not to peers", "swarm-worker LINK --p2p off"),
-        ("keep a worker running, also after a reboot", "swarm-worker install-service LINK --tasks words"),
+        ("keep a worker running, also after a reboot", "swarm-worker install-service LINK --accept-code"),
         ("check on a running worker", "swarm-worker status"),
         ("show earnings", "swarm-worker wallet"),
     ],
@@ -163,16 +164,18 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @_with_settings
 @click.version_option(__version__, prog_name="swarm-worker")
 def worker(link: str | None, discover: bool, **options: Any) -> None:
-    """Join a swarm and run its tasks: web pages and, with --tasks, calls of Python functions.
+    """Lend this machine to a swarm. With --accept-code, it runs the calls of 'swarm python' programs in a sandbox.
 
-    LINK is the join link from the swarm's operator. No other configuration is needed. Pass - to read the link from
-    stdin, which hides it from process listings. Without LINK, the worker rejoins its last swarm.
+    It also fetches web pages, and runs the installed functions that you name with --tasks.
+
+    LINK is the join link from the swarm's operator. Pass - to read the link from stdin, which hides it from process
+    listings. Without LINK, the worker rejoins its last swarm.
     """
     if discover and link is not None:
         raise click.UsageError("--discover and LINK cannot be used together")
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
-    settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
+    settings = load_settings(options)
     described = None
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
@@ -210,7 +213,15 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         from swarm.cli.worker.link import last_swarm
 
         settings, link = last_swarm(settings, echo=say)
-    start(settings, link, say=say, parser_process=parser, show_status=show_status, options=described)
+    start(
+        settings,
+        link,
+        say=say,
+        parser_process=parser,
+        show_status=show_status,
+        options=described,
+        is_default_data=has_default_data(options),
+    )
 
 
 def _hide(parameter: click.Parameter) -> click.Parameter:
@@ -224,7 +235,7 @@ def _hide(parameter: click.Parameter) -> click.Parameter:
     cls=Command,
     params=[_hide(param) for param in worker.params if param.name not in ("discover", "version")],
     examples=[
-        ("lend this machine", "swarm-worker install-service LINK --tasks words --max-memory 4GB"),
+        ("lend this machine", "swarm-worker install-service LINK --accept-code --max-memory 4GB"),
         ("replace the service's options", "swarm-worker install-service --tasks words --crawl off"),
     ],
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -237,7 +248,7 @@ def install_service(link: str | None, **options: Any) -> None:
     """
     from swarm.cli.worker import service
 
-    settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
+    settings = load_settings(options)
     service.install(settings, link, options, final_exit_codes=(EXIT_USAGE, EXIT_VERSION, EXIT_REVOKED, EXIT_LOCKED))
 
 
@@ -251,7 +262,7 @@ def remove_service(**options: Any) -> None:
     """Stop and remove the service that install-service created. The data directory is kept."""
     from swarm.cli.worker import service
 
-    service.remove(load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)))
+    service.remove(load_settings(options))
 
 
 def _echo_if_possible(line: str) -> None:

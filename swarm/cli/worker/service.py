@@ -25,6 +25,7 @@ from swarm.process.screen import open_screen
 from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor, choose_supervisor
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
 from swarm.protocol.identity import is_locked, write_private
+from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.start import start
 
@@ -119,6 +120,7 @@ def build_service(
         environment=variables,
         stop_timeout_s=math.ceil(grace_s) + EXIT_TIMEOUT_S,
         final_exit_codes=tuple(final_exit_codes),
+        host=None if is_private(settings.data.expanduser()) else describe_host().name,
     )
 
 

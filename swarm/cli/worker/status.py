@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.worker.options import data_option
+from swarm.cli.worker.options import data_option, load_settings
 from swarm.formatting.durations import age
 from swarm.formatting.terminal import fit
 from swarm.process.command_line import Command
-from swarm.process.settings import load
-from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
 if TYPE_CHECKING:
     from swarm.worker.status import WorkerStatus
@@ -44,7 +41,7 @@ def status(as_json: bool, **options: Any) -> int:
     from swarm.protocol.identity import is_locked, read_address
     from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
-    directory = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,)).data.expanduser()
+    directory = load_settings(options).data.expanduser()
     read_address(directory)  # fails if this is not a worker's directory
     is_running = is_locked(directory)
     saved, age_s = read_status(directory) or (WorkerStatus(), None)

@@ -22,6 +22,7 @@ from swarm.content.call_reports import encode_report
 from swarm.executors.base import TaskFailed
 from swarm.executors.tracebacks import mask_text
 from swarm.functions.presence import get_activity
+from swarm.functions.process import STOP_WAIT_S, is_stop_code
 from swarm.functions.watch import BuildProcess, Watch
 from swarm.model import Reason
 from swarm.net.proxy import describe_ignored_proxy
@@ -48,7 +49,8 @@ _LAUNCHER: Final = """import runpy, subprocess, sys
 platform = runpy.run_path(sys.argv[1])
 platform["kill_group_on_close"](0)
 platform["lower_priority"](10)
-sys.exit(subprocess.call(sys.argv[2:], stdin=subprocess.DEVNULL))"""
+code = subprocess.call(sys.argv[2:], stdin=subprocess.DEVNULL)
+sys.exit(code if code >= 0 else platform["SIGNAL_BASE"] - code)"""
 
 log = structlog.get_logger()
 
@@ -145,6 +147,8 @@ class Commands:
             if build.kill_reason is not None:
                 detail = f"installing the code's packages was stopped because {build.kill_reason}"
                 raise CommandKilled(Reason.SETUP_FAILED, detail, retryable=True)
+            if is_stop_code(exit_code):
+                await trio.sleep(STOP_WAIT_S)
             output.seek(max(0, output.seek(0, os.SEEK_END) - _MAX_OUTPUT_BYTES))
             return exit_code, output.read().decode(errors="replace")
 

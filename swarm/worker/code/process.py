@@ -34,9 +34,9 @@ from swarm.functions.launchers import launch_own
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Output
 from swarm.functions.process import ChildDied, ChildProcess
-from swarm.functions.renewal import RENEW_SIGNAL, SIGNAL_BASE
+from swarm.functions.renewal import RENEW_SIGNAL
 from swarm.model import Reason
-from swarm.process.platform import read_resident_bytes
+from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
 from swarm.worker.code.environments import Environment
 from swarm.worker.code.pythons import list_runtime
 from swarm.worker.code.relay import RelayCapture

@@ -63,7 +63,14 @@ shift 4
 exec "$@"
 """
 _CHECK_TIMEOUT_S: Final = 60.0
-_WAIVER_HINT: Final = "to give requesters all of this user's access instead, add --sandbox off"
+_INSTALL_HINT: Final = (
+    "install it with 'sudo apt install bubblewrap', or without root with "
+    "'micromamba create -p ~/bwrap -c conda-forge bubblewrap', and put ~/bwrap/bin first on PATH"
+)
+_WAIVER_HINT: Final = (
+    "with --sandbox off instead, requesters get all of this user's access, "
+    "and the worker cannot serve programs that use --read or --files"
+)
 
 
 @attrs.frozen
@@ -102,7 +109,7 @@ class Sandbox:
         if sys.platform != "linux":
             raise ConfigurationError("the sandbox for sent code works only on Linux", hint=_WAIVER_HINT)
         if shutil.which("bwrap") is None:
-            hint = f"install the package, for example with: sudo apt install bubblewrap\n{_WAIVER_HINT}"
+            hint = f"{_INSTALL_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
         done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child")
         if done.returncode:

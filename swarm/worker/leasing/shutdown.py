@@ -1,8 +1,8 @@
 """Graceful shutdown of a worker.
 
 The first stop request lets running tasks finish within a grace period. The second releases them immediately. After
-Ctrl-C, calls get as long as they need unless ``--grace`` is set. SIGTERM always has a limit, because a supervisor kills
-a process that takes too long to stop. Closing resources is left to the caller.
+Ctrl-C, calls get as long as they need unless ``--grace`` is set. SIGTERM and SIGHUP always have a limit, because a
+supervisor kills a process that takes too long to stop. Closing resources is left to the caller.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import trio
 from swarm.content.calls import KIND_PREFIX
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
+from swarm.functions.process import STOP_SIGNALS
 from swarm.wire.workers import DUPLICATE_IDENTITY
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.lease_table import Lease, Stage
@@ -59,6 +60,7 @@ async def drain_on_stop(
     request = await stops.receive()
     if machine.find_stall(clock()) == DUPLICATE_IDENTITY:  # the root would accept no reports
         return
+    machine.is_terminated = request in STOP_SIGNALS
     waits_for_calls = grace_s is None and request == signal.SIGINT
     if grace_s is None:
         grace_s = DEFAULT_GRACE_S

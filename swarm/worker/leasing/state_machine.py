@@ -101,6 +101,8 @@ class StateMachine(LeaseTable):
         self.want_limit = want_limit
         #: An additional limit on concurrent tasks, set while the worker suspects its own network.
         self.task_limit: int | None = None
+        #: The worker has got a signal that its other processes may have got too, so their failures prove nothing.
+        self.is_terminated = False
         self.live_workers = 0
         self.spread_s = 0.0
         self.roots: tuple[str, ...] = ()

@@ -152,7 +152,8 @@ async def test_exceptions_fail_the_call_and_keep_the_child(tmp_path):
 
 async def test_crash_fails_only_its_own_call(tmp_path):
     async with open_caller(tmp_path) as call:
-        for how, ending in {"SIGSEGV": "was killed by SIGSEGV", "fork and exit": "exited with code 3"}.items():
+        endings = {name: f"was killed by {name}" for name in ("SIGSEGV", "SIGTERM")}
+        for how, ending in {**endings, "fork and exit": "exited with code 3"}.items():
             crashed = await failure_of(call("fail", how))
             assert (crashed.reason, crashed.detail) == ("crashed", f"the function's process {ending}")
 
