@@ -58,9 +58,12 @@ COMMAND_ALIASES: Final = {"replay": "retry"}
 )
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
-    """Run Python functions and web crawls on a peer-to-peer task swarm.
+    """Run Python programs and web crawls on a peer-to-peer task swarm.
 
     To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'.
+
+    To add machines, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code' command that it
+    prints on the others.
 
     To crawl a site, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with the same
     arguments.

@@ -9,7 +9,10 @@ from swarm.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Programs": ("python",),
-    "Jobs and tasks": ("ls", "show", "watch", "why", "results", "publish", "pause", "resume", "cancel", "retry", "rm"),
+    "Jobs and tasks": (
+        *("ls", "show", "search", "watch", "why", "results", "publish"),
+        *("pause", "resume", "cancel", "retry", "rm"),
+    ),
     "Crawling": ("try", "crawl", "submit", "run", "runspider", "schedule", "change", "parse", "fields", "mcp"),
     "Swarm": ("login", "logout", "status", "workers", "doctor"),
     "Payments and receipts": ("quote", "receipt", "verify"),

@@ -54,7 +54,7 @@ def _find_latest(client: Client) -> str:
     jobs = itertools.islice(client.jobs(), _SEARCHED_JOBS)
     newest = next(jobs, None)
     if newest is None:
-        raise ConfigurationError("no jobs yet", hint="create one with: swarm submit URL")
+        raise ConfigurationError("no jobs yet", hint="create one with: swarm python SCRIPT, or swarm crawl URL")
     if not newest.is_scheduled:
         return newest.id
     view = next((view for view in jobs if not view.is_scheduled), newest)

@@ -11,7 +11,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor, Future, wait
-from functools import partial
+from functools import partial, wraps
 from multiprocessing.context import BaseContext
 from pathlib import Path
 from types import TracebackType
@@ -49,7 +49,27 @@ __all__: list[str] = []
 P = ParamSpec("P")
 T = TypeVar("T")
 
+#: The parts of ``multiprocessing.Pool`` that an executor lacks.
+_OTHER_METHODS: Final = frozenset(
+    {"apply", "apply_async", "imap", "imap_unordered", "map_async", "starmap", "starmap_async"}
+    | {"close", "join", "terminate"}
+)
+_OTHER_PARAMETERS: Final = frozenset({"processes", "maxtasksperchild", "context"})
+_OTHER_POOL_HINT: Final = (
+    "swarm.Pool is a concurrent.futures executor; to replace multiprocessing.Pool, use swarm.multiprocessing.Pool"
+)
+
 _pools: Final[weakref.WeakSet[Pool]] = weakref.WeakSet()
+
+
+def _explain_other_parameters(init: Callable[P, None]) -> Callable[P, None]:
+    @wraps(init)
+    def check_and_init(*args: P.args, **kwargs: P.kwargs) -> None:
+        if names := _OTHER_PARAMETERS.intersection(kwargs):
+            raise TypeError(f"Pool() got an unexpected keyword argument {min(names)!r}. {_OTHER_POOL_HINT}")
+        init(*args, **kwargs)
+
+    return check_and_init
 
 
 class Pool(Executor):
@@ -58,6 +78,9 @@ class Pool(Executor):
     It runs any function at the top level of a module. It uses the swarm that you are logged in to, or else starts the
     local swarm. Other machines either accept the function's code, or must have it as a ``@swarm.task`` function. The
     pool connects and creates its job when it is first used, and again in a forked process. It is thread-safe.
+
+    As with other executors, ``map`` returns an iterator, which can be read only once. To replace
+    ``multiprocessing.Pool``, use ``swarm.multiprocessing.Pool``.
 
     Args:
         max_workers: The maximum number of calls that run at once. The local swarm's default is one per core.
@@ -88,6 +111,14 @@ class Pool(Executor):
                 print(sum(pool.map(count_words, ["a b", "c"])))
     """
 
+    if not TYPE_CHECKING:  # type checkers must still report unknown names
+
+        def __getattr__(self, name):
+            if name in _OTHER_METHODS:
+                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}. {_OTHER_POOL_HINT}")
+            return object.__getattribute__(self, name)
+
+    @_explain_other_parameters
     def __init__(
         self,
         max_workers: int | None = None,
@@ -110,6 +141,8 @@ class Pool(Executor):
             raise ValueError("max_workers must be greater than 0")
         if max_tasks_per_child is not None and operator.index(max_tasks_per_child) <= 0:
             raise ValueError("max_tasks_per_child must be >= 1")
+        if callable(mp_context) and not hasattr(mp_context, "get_start_method"):
+            raise TypeError(f"the second argument is mp_context, not the initializer. {_OTHER_POOL_HINT}")
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
         self._processes: Final = Processes(
@@ -199,6 +232,8 @@ class Pool(Executor):
             buffersize: The maximum number of submitted calls whose results have not been yielded.
             progress: Show a progress bar on standard error.
         """
+        if any(isinstance(iterable, int) and not isinstance(iterable, Iterable) for iterable in iterables):
+            raise TypeError(f"'int' object is not iterable, and chunksize must be given by name. {_OTHER_POOL_HINT}")
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:

@@ -41,6 +41,11 @@ def read_job_file(
         schedule_output: The schedule's own output options, if the job is being scheduled.
     """
     name = next((word for word in arguments if is_job_file(word)), None)
+    if name is None and arguments and arguments[0].endswith(".py"):
+        raise ConfigurationError(
+            f"{arguments[0]} is a script, not a job file",
+            hint="to run a program, use: swarm python SCRIPT; for a Scrapy spider, use: swarm runspider FILE",
+        )
     if name is None:
         raise ConfigurationError(
             "expected a job file, whose name ends in .toml",

@@ -80,7 +80,7 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             print_table(
                 ("job", "name", "age", "tasks", "size", *["cost"] * has_costs, "status"),
                 rows,
-                empty="no jobs yet; create one with swarm.Pool, or with: swarm submit URL",
+                empty="no jobs yet; create one with: swarm python SCRIPT, or swarm crawl URL",
                 optional=("size",) if has_costs else (),
                 cut=("name", "status"),
             )
