@@ -61,10 +61,10 @@ def claim_directory(default: Path, host: Host) -> Path:
     return find_directory(default, host)
 
 
-def record_host(directory: Path, host: Host) -> None:
-    """Update the record in a directory that this process has locked, unless that belongs to another host."""
+def record_host(directory: Path, host: Host, *, is_claimed: bool = False) -> None:
+    """Update the record in a locked directory. Another host's stays, unless ``claim_directory`` has chosen this one."""
     owner = _read_record(directory)
-    if owner != host and (owner is None or owner.name == host.name or is_private(directory)):
+    if owner != host and (is_claimed or owner is None or owner.name == host.name or is_private(directory)):
         with contextlib.suppress(OSError):  # a full disk is reported elsewhere
             write_private(directory / HOST_FILE, msgspec.json.encode(host))
 

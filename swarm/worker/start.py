@@ -122,7 +122,7 @@ def _lock(directory: Path, stack: ExitStack, *, is_default: bool) -> Path:
             if find_directory(directory, host) != directory:
                 return _lock(directory, stack, is_default=True)
         raise _explain_lock(exc, directory) from None
-    record_host(directory, host)
+    record_host(directory, host, is_claimed=is_default)
     return directory
 
 

@@ -483,11 +483,11 @@ def test_terminal_progress_fits_width_and_is_erased(
     assert rest.startswith("done: 1200 completed")
 
 
-def test_watch_without_jobs_suggests_submit(swarm: Swarm) -> None:
+def test_watch_without_jobs_suggests_a_program(swarm: Swarm) -> None:
     result = swarm("watch")
 
     assert result.code == 2
-    assert "swarm submit" in result.err
+    assert "swarm python" in result.err
 
 
 def test_ls_lists_jobs_and_tasks(swarm: Swarm, api: FakeApi) -> None:
