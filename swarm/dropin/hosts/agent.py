@@ -20,7 +20,6 @@ from typing import Any, Final
 
 from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
 from swarm.dropin.hosts.workspace import locate_cache, open_workspace, remove_expired
-from swarm.process.platform import read_memory_limit
 
 __all__: list[str] = []
 
@@ -38,8 +37,6 @@ _WORKER_OPTIONS: Final = (
 )
 #: The worker's settings that the host's environment can change.
 _LIMIT_VARIABLES: Final = ("SWARM_CORES", "SWARM_MAX_DISK", "SWARM_MAX_MEMORY", "SWARM_PROCESSES")
-#: The share of the host's or the batch job's memory that calls get. The rest is for the worker itself.
-_MEMORY_SHARE: Final = 0.9
 _RECORDS_INTERVAL_S: Final = 0.1
 
 
@@ -191,7 +188,7 @@ def _serve_index(connection: socket.socket, hub_url: str) -> None:
 
 def _list_worker_variables(index_url: str) -> dict[str, str]:
     """Return the host's variables, without those that would lead the worker or uv anywhere else."""
-    variables = {"SWARM_MAX_MEMORY": str(int(_MEMORY_SHARE * read_memory_limit()))}
+    variables = {}
     for name, value in os.environ.items():
         is_replaced = name.startswith(("SWARM_", "UV_", "PYTHON")) or name.lower().endswith("_proxy")
         if name in _LIMIT_VARIABLES or not is_replaced:
