@@ -20,6 +20,7 @@ from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.counts import WORK, count_progress
 from swarm.dropin.lanes.gaps import describe_variable
+from swarm.dropin.lanes.overdue import OverdueGroups, list_separators
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine
 from swarm.dropin.lanes.recorder import Recorder
 from swarm.dropin.lanes.returned_files import Author
@@ -83,6 +84,7 @@ class JobLane(Lane):
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
         self._samples: Final[set[PendingCall]] = set()
+        self._overdue: Final = OverdueGroups()
 
     @property
     def size(self) -> int:
@@ -175,6 +177,8 @@ class JobLane(Lane):
             self._place.recount(self.get_run())
             if self._place.lacks_python:
                 self._return_groups()
+            elif self._place.are_isolated and not self._place.is_sharing:
+                self._split_overdue()
 
     def use_idle(self) -> None:
         """Copy the tasks of workers that are slow or offline."""
@@ -220,6 +224,14 @@ class JobLane(Lane):
         for group in list(self._running):
             if attempts := self._withdraw(group):
                 attempts.finish(Outcome(staying=range(len(group.calls))))
+
+    def _split_overdue(self) -> None:
+        """Repeat the calls that a slow one holds back. Their workers are isolated, so they have had no effect."""
+        with self._lock:
+            groups = self._overdue.select(self._running, self.size, now=time.monotonic())
+        for group in reversed(groups):
+            if attempts := self._withdraw(group):
+                attempts.finish(Outcome(suspects=list_separators(group)))
 
     def _send(self, attempts: _Attempts, avoids: tuple[str, ...] = ()) -> None:
         group = attempts.group
@@ -294,6 +306,7 @@ class JobLane(Lane):
 
     def _measure(self, group: Group, took_s: float | None) -> None:
         now = time.monotonic()
+        self._overdue.record_result(group, took_s or 0.0)
         if took_s is not None and group.sent_at > self._warm_at:
             self._round_trip_s = min(self._round_trip_s, max(0.0, now - group.sent_at - took_s))
         self._warm_at = min(self._warm_at, now)

@@ -380,6 +380,7 @@ class ThisMachine(LocalSwarm):
     stragglers = None
     gaps = None
     lacks_python = False
+    are_isolated = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         processes = pool.processes
