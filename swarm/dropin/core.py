@@ -66,6 +66,8 @@ class Core:
         size: The number of processes that the standard pool would have.
         is_awaited: The program waits for unfinished calls when it ends.
         is_pool: It replaces ``multiprocessing.Pool``, whose processes all start at once.
+        has_own_pool: joblib has started the own lane's processes.
+        variables: Environment variables that the calls have in place of the program's.
 
     Attributes:
         is_preparing: The last calls were prepared.
@@ -73,8 +75,17 @@ class Core:
     """
 
     def __init__(
-        self, processes: Processes, options: Options, size: int, *, is_awaited: bool, is_pool: bool = False
+        self,
+        processes: Processes,
+        options: Options,
+        size: int,
+        *,
+        is_awaited: bool,
+        is_pool: bool = False,
+        has_own_pool: bool = False,
+        variables: dict[str, str] | None = None,
     ) -> None:
+        self._variables: Final = variables or {}
         placement = choose_placement(options)
         runs = open_runs(placement, is_resumed=options.resumes)
         if options.resumes and runs.has_calls:
@@ -88,6 +99,7 @@ class Core:
         self.own: Final = OwnLane(
             processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool
         )
+        self.own.uses_loky |= has_own_pool
         self._preparer: Final = Preparer(self._pool, self.own, self._program)
         self._lock: Final = threading.RLock()
         self._replay: Replay | None = None
@@ -209,13 +221,17 @@ class Core:
     def _read_globals(self) -> Globals:
         processes = self._pool.processes
         initializer = None if processes.initializer is None else (processes.initializer, processes.initargs)
-        return Globals(has_options=processes.context is not None, initializer=initializer)  # loky sends no options
+        program = Globals(has_options=processes.context is not None, initializer=initializer)  # loky sends no options
+        program.environment.update(self._variables)
+        return program
 
     def _start_own(self, *, is_pool: bool) -> None:
-        if self.starts_here and self.own.is_fork:
+        if self.starts_here and self.own.is_fork and not self.own.uses_loky:
             self.own.start(self.own.size)
         if self.own.is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
             self._program.keep()
+        if self.own.uses_loky:
+            return
         if self.starts_here and (is_pool or self.own.is_fork):
             self.own.wake()
         elif self._pool.placement is Placement.WORKERS and self.own.is_fork:

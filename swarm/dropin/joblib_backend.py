@@ -1,26 +1,31 @@
-"""The backend for joblib. It is loky's, whose processes are the own lane."""
+"""The backends for joblib. The processes that joblib would have started are their own lane."""
 
 from __future__ import annotations
 
 import functools
+import multiprocessing
+import os
+import pickle
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
+from multiprocessing.pool import MaybeEncodingError  # type: ignore[attr-defined]
 from typing import Any, Final
 
+import attrs
 import joblib
 from joblib.executor import get_memmapping_executor
 from joblib.externals.loky.process_executor import TerminatedWorkerError
-from joblib.parallel import BatchedCalls, LokyBackend, MultiprocessingBackend
+from joblib.parallel import BatchedCalls, FallbackToBackend, LokyBackend, MultiprocessingBackend, SequentialBackend
 
 from swarm.dropin.core import Core
 from swarm.dropin.guest import own
+from swarm.dropin.guest.bindings import search_libraries
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.lanes.calls import ChunkReceiver, Series, finish_future
 from swarm.dropin.lanes.names import name_function
 from swarm.dropin.loading import Reference
-from swarm.dropin.notices import NOTICES, wrap_notice
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.placement import Placement, choose_placement
 from swarm.dropin.preparing import MAX_HELD_BYTES
@@ -32,9 +37,10 @@ from swarm.pool.processes import Processes
 __all__: list[str] = []
 
 #: Like loky, the backend keeps its processes for the next ``Parallel``.
-_idle: Final[dict[tuple[int, Options], Core]] = {}
+_idle: Final[dict[object, Core]] = {}
 _JOBLIB_ARGUMENTS: Final = ("nesting_level", "inner_max_num_threads", "idle_worker_timeout", "initializer", "initargs")
 _RUN: Final = Reference(own.__name__, "run")
+_RUN_IN_POOL: Final = Reference(own.__name__, "run_in_pool")
 #: Once a ``Parallel`` has run for this long, it reads ahead for the workers, and for at least this many processes.
 _READ_AHEAD_S: Final = 0.3
 _MIN_HELPERS: Final = 4
@@ -49,10 +55,12 @@ class TerminatedProcess(TaskError, TerminatedWorkerError):  # type: ignore[misc]
 class SwarmBackend(LokyBackend):  # type: ignore[misc]
     """A joblib backend whose calls run on the swarm. It takes the options of ``swarm.ProcessPoolExecutor``."""
 
+    #: It is None if the processes are loky's. A fork of a process that has used OpenMP can hang.
+    _context: Any = None
+
     def __init__(self, **options: Any) -> None:
         self._arguments: Final = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
         super().__init__(**self._arguments)
-        #: An option of joblib's ``multiprocessing`` backend, which this one replaces on workers.
         self._max_tasks: int | None = options.pop("maxtasksperchild", None)
         self._options: Final = parse_options(**options)
         self._core: Core | None = None
@@ -66,10 +74,11 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         self._extra_batches = 0
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **arguments: Any) -> int:
-        count: int = super().effective_n_jobs(n_jobs)
+        count = self._count_own(n_jobs)
         max_tasks = arguments.pop("maxtasksperchild", self._max_tasks)
-        is_alone = choose_placement(self._options) is Placement.HERE and not self._options.resumes
-        if is_child() or (count == 1 and (n_jobs != -1 or is_alone)):
+        if count == 1 and (n_jobs != -1 or _runs_alone(self._options)):
+            raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        if is_child():
             return int(super().configure(n_jobs, parallel, **arguments))
         self._loky_arguments = arguments
         self.parallel = parallel
@@ -77,17 +86,12 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         given = self._arguments | arguments
         processes = Processes(
             max_workers=None if n_jobs == -1 else count,
-            context=None,  # a fork of a process that has used OpenMP can hang
+            context=self._context,
             initializer=given.get("initializer"),
             initargs=given.get("initargs", ()),
             max_calls_per_child=max_tasks,
         )
-        self._key = None if processes.initializer or max_tasks else (count, self._options)
-        self._core = _idle.pop(self._key, None) if self._key else None
-        if self._core is None:
-            self._core = Core(processes, self._options, count, is_awaited=False)
-        if max_tasks:  # loky never replaces a process
-            self._core.own.uses_loky = False
+        self._core = self._open_core(processes, count)
         self._core.own.run_in_loky = self._run_in_loky
         self._core.scheduler.on_tick = self._read_ahead
         return self.effective_n_jobs(n_jobs)
@@ -96,7 +100,7 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if self._is_starting_loky and self._core is not None:
             return self._core.own.size
         if self._core is None or n_jobs != self.parallel.n_jobs:
-            return int(super().effective_n_jobs(n_jobs))
+            return self._count_own(n_jobs)
         return max(2, self._core.count_processes())  # with 1, joblib would run the calls itself
 
     def start_call(self) -> None:
@@ -104,6 +108,8 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         self._function = ""
         self._started_at = time.monotonic()
         self._extra_batches = 0
+        # After an error, joblib keeps the batches that it has not submitted, and would add their results to these.
+        self.parallel._ready_batches.queue.clear()
         if self._core is not None and self._key is not None:  # otherwise, it would undo the initializer's work
             self._core.refresh()
 
@@ -150,19 +156,35 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if core is not None and ensure_ready:
             self._reconfigure()
 
+    def _count_own(self, n_jobs: int) -> int:
+        return int(super().effective_n_jobs(n_jobs))
+
+    def _open_core(self, processes: Processes, count: int) -> Core:
+        names = self.MAX_NUM_THREADS_VARS
+        limits = dict.fromkeys(names, str(self.inner_max_num_threads)) if self.inner_max_num_threads else {}
+        # A variable that the program has inherited is sent only if it is named.
+        options = attrs.evolve(self._options, variables=(*self._options.variables, *sorted(limits.keys() & os.environ)))
+        # Libraries read their limits once, so other limits need other processes.
+        self._key: object = (count, options, *(limits.get(name, os.environ.get(name)) for name in names))
+        if processes.initializer or processes.max_calls_per_child:
+            self._key = None
+        core = _idle.pop(self._key, None) or Core(processes, options, count, is_awaited=False, variables=limits)
+        if processes.max_calls_per_child:  # loky never replaces a process
+            core.own.uses_loky = False
+        return core
+
+    def _build_scope(self) -> Any:
+        backend, n_jobs = self.get_nested_backend()
+        configure = getattr(joblib, "parallel_config", None) or joblib.parallel_backend  # before joblib 1.3
+        return functools.partial(configure, backend, n_jobs=n_jobs)
+
     def _submit(self, batch: Any) -> Any:
         if self._core is None:
             return self._workers.submit(batch)
         if self._series is None:
             self._series = Series(has_chunksize=self.parallel.batch_size not in ("auto", 1))
-            backend, n_jobs = self.get_nested_backend()
-            configure = getattr(joblib, "parallel_config", None) or joblib.parallel_backend  # before joblib 1.3
-            self._scope = functools.partial(configure, backend, n_jobs=n_jobs)
+            self._scope = self._build_scope()
         self._function = name_function(batch.items[0][0])
-        if (self.inner_max_num_threads or 1) > 1 and (not self._core.starts_here or self._core.helping_processes):
-            NOTICES.add(
-                wrap_notice("inner_max_num_threads applies only here. Each worker sets its own number of threads.")
-            )
         future: CallFuture[Any] = CallFuture()
         receiver = ChunkReceiver(len(batch), functools.partial(_finish, future))
         self._core.submit(own.Chunk(batch.items, scope=self._scope), receiver, self._series)
@@ -210,17 +232,79 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
                 self.parallel.dispatch_next()
 
 
-def create_forking_backend(**options: Any) -> Any:
-    """Return the backend named ``multiprocessing``. Its forks inherit state that the processes of loky lack."""
-    defaults = parse_options()
-    placement = choose_placement(defaults)
-    if not placement.starts_here or defaults.resumes:
-        return SwarmBackend(**options)
-    if placement is Placement.BOTH:
-        NOTICES.add(
-            wrap_notice('joblib\'s backend "multiprocessing" runs on this machine. To let workers help, use "loky".')
-        )
-    return MultiprocessingBackend(**options)
+class ForkingBackend(SwarmBackend):
+    """The replacement for the backend named ``multiprocessing``. Workers follow the rules of its start method."""
+
+    supports_inner_max_num_threads = False
+
+    def __new__(cls, **options: Any) -> Any:
+        """Create joblib's own backend, unless calls may be sent or reused."""
+        return MultiprocessingBackend(**options) if is_child() or _runs_alone(parse_options()) else object.__new__(cls)
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._standard: Final = MultiprocessingBackend()
+        self._own_tasks: Final[set[Future[Any]]] = set()
+
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **arguments: Any) -> int:
+        self._context = arguments.get("context") or multiprocessing.get_context()
+        return super().configure(n_jobs, parallel, **arguments)
+
+    def terminate(self) -> None:
+        super().terminate()
+        self._standard.terminate()
+        for future in list(self._own_tasks):  # a terminated pool never finishes them
+            future.cancel()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        super().abort_everything(ensure_ready=False)
+        self.terminate()
+        if ensure_ready:
+            self._reconfigure()
+
+    def _count_own(self, n_jobs: int) -> int:
+        self._standard.nesting_level = self.nesting_level
+        return int(self._standard.effective_n_jobs(n_jobs))
+
+    def _open_core(self, processes: Processes, count: int) -> Core:
+        """Start joblib's own pool, which maps arrays into its processes. It forks before the core starts a thread."""
+        self._key = None
+        arguments = self._arguments | self._loky_arguments | {"maxtasksperchild": processes.max_calls_per_child}
+        arguments.pop("nesting_level", None)
+        search_libraries()
+        self._standard.configure(max(2, count), self.parallel, **arguments)
+        return Core(processes, self._options, count, is_awaited=False, has_own_pool=True)
+
+    def _build_scope(self) -> Any:
+        scope = super()._build_scope()
+        scope.is_daemon = True
+        return scope
+
+    def _run_in_loky(self, task: own.Task) -> Any:
+        future: CallFuture[Any] = CallFuture()
+        self._own_tasks.add(future)
+        future.add_done_callback(self._own_tasks.discard)
+        batch = BatchedCalls([(_RUN_IN_POOL, (task,), {})], self.get_nested_backend())
+        finish = functools.partial(_finish_in_pool, future)
+        self._standard._pool.apply_async(batch, callback=finish, error_callback=finish)
+        return future
+
+
+def _runs_alone(options: Options) -> bool:
+    return choose_placement(options) is Placement.HERE and not options.resumes
+
+
+def _finish_in_pool(future: CallFuture[Any], outcome: Any) -> None:
+    """Finish a future as loky would. A call's exception is in a list, and any other comes from pickling."""
+    if isinstance(outcome, list):
+        has_failed = isinstance(outcome[0], BaseException)
+        finish_future(future, 0, not has_failed, outcome[0] if has_failed else outcome)
+        return
+    error = outcome
+    if not isinstance(outcome, MaybeEncodingError):
+        error = pickle.PicklingError(f"Could not pickle the task to send it to the workers: {outcome}")
+        error.__cause__ = outcome
+    finish_future(future, 0, False, error)
 
 
 def _finish(future: CallFuture[Any], is_success: bool, value: Any) -> None:

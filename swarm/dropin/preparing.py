@@ -75,7 +75,7 @@ class Preparer:
         self._pool: Final = pool
         self._own: Final = own
         self._is_metered: Final = bool(pool.options.job.reward_wei) or pool.options.job.is_spot_checked
-        self._is_joblib: Final = pool.processes.context is None
+        self._is_loky: Final = pool.processes.context is None
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._tracker: Tracker | None = None
@@ -123,7 +123,7 @@ class Preparer:
             except NeedsThisMachine:
                 raise
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
-                failures[piece.first_index + offset] = _wrap_as_loky(exc) if self._is_joblib else exc
+                failures[piece.first_index + offset] = _wrap_as_loky(exc) if self._is_loky else exc
                 continue
             is_full = held_bytes > MAX_HELD_BYTES
             if sender is None:
@@ -178,7 +178,7 @@ class Preparer:
 
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
-            reduce_argument = reduce_for_loky if self._is_joblib else reduce_for_multiprocessing
+            reduce_argument = reduce_for_multiprocessing if chunk.scope is None else reduce_for_loky
             series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reduce_argument)
         return series.pickler
 

@@ -183,6 +183,17 @@ def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(user):
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n[5]\n", "")
 
 
+def test_a_failed_run_of_joblib_leaves_no_calls_for_the_next(user):
+    done = user.run("""
+        import contextlib, joblib
+        with joblib.Parallel(2, batch_size=1, pre_dispatch=1) as parallel:
+            with contextlib.suppress(ZeroDivisionError):
+                parallel(joblib.delayed(divmod)(1, 0) for _ in range(20))
+            print(parallel([joblib.delayed(abs)(-1)]))
+        """)
+    assert done.stdout == "[1]\n"
+
+
 def test_the_forks_of_joblib_inherit_the_settings_of_libraries(user):
     user.compare("""
         import calendar, joblib

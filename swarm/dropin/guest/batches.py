@@ -1,8 +1,9 @@
-"""The script's globals between joblib's batches. loky sends new copies with each, so none sees another's changes."""
+"""The state in which joblib's processes run its batches."""
 
 from __future__ import annotations
 
 import contextlib
+import multiprocessing
 import pickle
 import sys
 from types import ModuleType
@@ -17,7 +18,7 @@ _MAX_BYTES: Final = 100_000
 
 
 class BatchGlobals:
-    """The main module's globals as they are when this is created."""
+    """The main module's globals as they are when this is created. loky sends new copies with each batch."""
 
     def __init__(self) -> None:
         self._values: Final = dict(vars(sys.modules[MAIN]))
@@ -39,6 +40,27 @@ class BatchGlobals:
         for name in namespace.keys() - self._values.keys():
             if not name.startswith("__"):
                 del namespace[name]
+
+
+def open_scope(scope: Any) -> Any:
+    """Return the context in which a worker runs a call. Only joblib's calls have a scope.
+
+    A nested ``Parallel`` decides whether it may start processes by the marks that joblib's own processes have.
+    """
+    if scope is None:
+        return contextlib.nullcontext()
+    add_backend_name()
+    if getattr(scope, "is_daemon", False):
+        multiprocessing.current_process().daemon = True
+    elif loky := sys.modules.get("joblib.externals.loky.process_executor"):
+        vars(loky)["_CURRENT_DEPTH"] = 1
+    return scope()
+
+
+def add_backend_name() -> None:
+    """Let a nested ``Parallel`` name the backend ``swarm``. It stays on this machine."""
+    backends = sys.modules["joblib.parallel"].BACKENDS
+    backends.setdefault("swarm", backends.get("loky"))
 
 
 class _LimitedFile:

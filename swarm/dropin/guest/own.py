@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
+from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
 from swarm.dropin.guest.witness import UNRECORDED, Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
@@ -47,6 +48,7 @@ _PLAIN: Final = SCALAR_TYPES | {bytes}
 
 _NO_SCOPE: Final = contextlib.nullcontext()
 _process: Final = SimpleNamespace(layers=LayerReader(-1), link=None, parent=os.getppid())
+os.register_at_fork(after_in_child=lambda: vars(_process).update(parent=os.getppid()))
 
 
 class Activity(enum.IntEnum):
@@ -162,7 +164,6 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
         connection.close()
     multiprocessing.current_process()._config["daemon"] = False  # type: ignore[attr-defined]  # calls may have pools
     _process.link = link
-    _process.parent = os.getppid()
     activity = cell.create_memoryview().cast("q")
     pickle_values = functools.partial(_pickle_values, is_pool=setup.is_pool)
     count = 0
@@ -187,11 +188,20 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
 
 def run(task: Task) -> Reply:
     """Run a task in one of loky's processes, which pickles the reply itself."""
+    add_backend_name()
     try:
         return _run(task, _pickle_by_name)[0]
     except pickle.PicklingError as exc:
         vars(exc)[FROM_CALL] = True
         raise
+
+
+def run_in_pool(task: Task) -> object:
+    """Run a task in joblib's ``multiprocessing`` pool. Return any exception, because some would end the process."""
+    try:
+        return run(task)
+    except BaseException as exc:  # noqa: BLE001 -- as in joblib
+        return _add_traceback(exc)
 
 
 def _wait_until_needed(link: Connection) -> bool:

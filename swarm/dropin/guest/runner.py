@@ -26,7 +26,7 @@ from swarm.dropin.encoding.logs import forward_logging
 from swarm.dropin.encoding.pickling import MAIN, dumps
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.encoding.settings import apply_settings, apply_warning_filters
-from swarm.dropin.guest.batches import BatchGlobals
+from swarm.dropin.guest.batches import BatchGlobals, open_scope
 from swarm.dropin.guest.bindings import is_library
 from swarm.dropin.guest.layers import PROCESS, CallReader, LayerReader, Source
 
@@ -178,11 +178,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
             try:
                 load_call = functools.partial(group.load, *call)
                 function, scope, args, kwargs = _process.loader.load(layers, call[0], load_call)
-                with (
-                    watch_call(index, (function, args, kwargs)),
-                    randomness.watch(),
-                    (scope or contextlib.nullcontext)(),
-                ):
+                with watch_call(index, (function, args, kwargs)), randomness.watch(), open_scope(scope):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
                     value = None if is_initializer else pack(value)

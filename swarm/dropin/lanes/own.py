@@ -51,7 +51,7 @@ class OwnLane(Lane):
 
     Attributes:
         run_in_loky: joblib's backend sets it.
-        uses_loky: The processes are loky's, so calls need their ``original``.
+        uses_loky: The processes are loky's, or those of joblib's other pool, so calls need their ``original``.
         by_pid: The processes, apart from loky's. Programs reach them through the standard pools' private attributes.
         has_appended: A call has appended to a file.
     """

@@ -7,6 +7,7 @@ import concurrent.futures
 import contextlib
 import functools
 import inspect
+import json
 import logging
 import multiprocessing.pool
 import os
@@ -55,6 +56,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
     _replace_class(multiprocessing.pool.Pool, Pool)
     sys.meta_path.insert(0, _JoblibFinder())
+    _follow_restarts(launch, variables)
     _detach_logger(POOL_LOG)
     has_file = sys.argv[0] not in ("-c", "-", "")
     atexit.register(close_in_process, os.getpid(), lambda: _finish(launch["started_at"], has_file=has_file))
@@ -94,7 +96,7 @@ def _replace_class(standard: Any, replacement: type) -> None:
     def create(kind: type, *_args: object, **_kwargs: object) -> object:
         if is_child() or issubclass(kind, replacement | multiprocessing.pool.ThreadPool):
             return object.__new__(kind)
-        if kind.__module__ == "joblib.pool":  # see create_forking_backend
+        if kind.__module__ == "joblib.pool":  # see ForkingBackend
             POOLS.count += 1
         elif kind is not standard:
             NOTICES.add(f"{kind.__qualname__} runs on this machine, because it is a subclass of {standard.__name__}.")
@@ -104,6 +106,33 @@ def _replace_class(standard: Any, replacement: type) -> None:
     standard.__new__ = staticmethod(create)
 
 
+def _follow_restarts(launch: Mapping[str, Any], variables: Mapping[str, str]) -> None:
+    """Replace the pools again if the program replaces itself. The other ``os.exec*`` functions call these two."""
+    execv, execve = os.execv, os.execve
+    pid = os.getpid()
+    programs = {os.path.realpath(path) for path in (sys.executable, sys.argv[0])}
+    startup = variables["PYTHONPATH"].partition(os.pathsep)[0]
+
+    def is_restart(path: Any) -> bool:
+        return os.getpid() == pid and not isinstance(path, int) and os.path.realpath(os.fsdecode(path)) in programs
+
+    @functools.wraps(execve, assigned=("__name__", "__qualname__", "__doc__"))
+    def replace_with_variables(path: Any, argv: Any, env: Any) -> Any:
+        if is_restart(path):
+            env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
+            python_path = env.get("PYTHONPATH", "")
+            env["PYTHONPATH"] = os.pathsep.join(filter(None, (startup, python_path)))
+            env["SWARM_LAUNCH"] = json.dumps({**launch, "python_path": python_path})
+        return execve(path, argv, env)
+
+    @functools.wraps(execv, assigned=("__name__", "__qualname__", "__doc__"))
+    def replace(path: Any, argv: Any, /) -> Any:
+        return replace_with_variables(path, argv, os.environ) if is_restart(path) else execv(path, argv)
+
+    replace.__module__ = replace_with_variables.__module__ = "os"
+    vars(os).update(execv=replace, execve=replace_with_variables)
+
+
 def _detach_logger(logger: logging.Logger) -> None:
     """Print a logger's warnings, whatever the program does with its own logs."""
     del logger.manager.loggerDict[logger.name]
@@ -111,18 +140,6 @@ def _detach_logger(logger: logging.Logger) -> None:
     logger.propagate = False
     logger.setLevel(logging.WARNING)
     logger.addHandler(logging.StreamHandler())
-
-
-def _create_backend(**options: Any) -> object:
-    from swarm.dropin.joblib_backend import SwarmBackend  # it needs the program's joblib
-
-    return SwarmBackend(**options)
-
-
-def _create_forking_backend(**options: Any) -> object:
-    from swarm.dropin.joblib_backend import create_forking_backend
-
-    return create_forking_backend(**options)
 
 
 class _JoblibFinder:
@@ -136,9 +153,11 @@ class _JoblibFinder:
 
         def run_and_replace(joblib: ModuleType) -> None:
             run_module(joblib)
+            from swarm.dropin.joblib_backend import ForkingBackend, SwarmBackend  # it needs the program's joblib
+
             for replaced in ("loky", "swarm"):
-                joblib.register_parallel_backend(replaced, _create_backend)
-            joblib.register_parallel_backend("multiprocessing", _create_forking_backend)
+                joblib.register_parallel_backend(replaced, SwarmBackend)
+            joblib.register_parallel_backend("multiprocessing", ForkingBackend)
 
         spec.loader.exec_module = run_and_replace
         return cast(ModuleSpec, spec)

@@ -1,6 +1,7 @@
 """A program whose pools are inside libraries."""
 
 import multiprocessing
+import os
 import pickle
 
 from joblib import Parallel, delayed, parallel_config
@@ -24,6 +25,8 @@ if __name__ == "__main__":
         print("a generator cannot be sent")
     with parallel_config("multiprocessing", maxtasksperchild=1):
         print(Parallel(n_jobs=2)([delayed(abs)(-1)]))
+    with parallel_config("loky", inner_max_num_threads=3):
+        print(Parallel(n_jobs=2)([delayed(os.getenv)("OMP_NUM_THREADS")]))
     with multiprocessing.Pool(2) as pool:
         print({(process.is_alive(), process.exitcode) for process in pool._pool})
     print(process_map(scale, range(3), disable=True))
