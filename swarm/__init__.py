@@ -3,12 +3,16 @@
 This package uses trio. The root is in ``rendezvous``, which uses asyncio and is never imported from here.
 """
 
+import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from swarm._compat.importer import find_moved_modules
 
 __version__ = "0.5.0"
+
+#: Without ``/proc``, this is the earliest record of the variables that the program has inherited.
+_VARIABLES = dict(os.environ)
 
 find_moved_modules()
 

@@ -69,7 +69,7 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     """Yield the differences that an observation shows, apart from packages."""
     if "\0" in name:
         return
-    if kind in (Kind.WRITTEN, Kind.READ_ONLY):
+    if kind in (Kind.WRITTEN, Kind.READ_ONLY, Kind.ATTRIBUTES):
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))

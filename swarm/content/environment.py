@@ -78,6 +78,8 @@ class Kind(enum.StrEnum):
     ACCOUNT = "account"
     #: A function that a call has registered with ``multiprocessing.util.Finalize``, for the exit of its process.
     FINALIZER = "finalizer"
+    #: A shared path whose extended attributes a call has used, or a shared directory whose mode or times it has.
+    ATTRIBUTES = "attributes"
 
 
 #: A kind and a name. Later releases may add kinds.

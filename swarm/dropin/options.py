@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.dropin.files.rules import check_overlap, check_paths
+from swarm.dropin.files.rules import check_overlap, check_paths, is_shared_temporary
 from swarm.dropin.with_local import resolve_with_local
 from swarm.errors import ConfigurationError
 from swarm.jobs.job_options import JobOptions
@@ -73,4 +73,6 @@ def _parse(
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
     read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
     check_overlap(paths, read_only)
+    if "TMPDIR" not in variables and is_shared_temporary(paths):
+        variables += ("TMPDIR",)
     return Options(job, client, variables, trust_results, paths, resume, read_only, resolve_with_local(with_local))

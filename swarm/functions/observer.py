@@ -15,6 +15,7 @@ import os
 import pkgutil
 import re
 import shutil
+import stat
 import subprocess
 import sys
 import tempfile
@@ -69,8 +70,13 @@ _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
-    | {Kind.ACCOUNT, Kind.FINALIZER, Kind.SPELLING}
+    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.FINALIZER, Kind.SPELLING}
 )
+#: Code that has one of these names may use the mode or the times of a directory whose status it gets.
+_DIRECTORY_FIELDS: Final = frozenset(
+    {"S_IMODE", "filemode", "getctime", "getmtime", "st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns"}
+)
+_ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
 #: The variables that the caller has withheld, and whether every lookup of each matters. For one that no release has
@@ -123,8 +129,9 @@ class Observer:
     def install(self) -> None:
         sys.meta_path.append(self)
         self._programs.install()
-        plain = (os.open, os.stat, os.lstat, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
+        plain = (os.open, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
         wrappers = [Wrapper(one, self._note_error) for one in plain]
+        wrappers += [Wrapper(one, self._note_error, self._note_status) for one in (os.stat, os.lstat)]
         wrappers += [Wrapper(one, self._note_error, self._note_listing) for one in (os.listdir, os.scandir)]
         wrappers += [Wrapper(one, self._note_read_only) for one in (os.mkdir, os.makedirs)]
         wrappers += [
@@ -159,6 +166,9 @@ class Observer:
         watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
         lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
         wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
+        extended = (os.getxattr, os.listxattr, os.removexattr, os.setxattr)
+        wrappers += [Announcer(one, self._note_attributes) for one in extended]
+        wrappers += [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]
         wrappers.append(Announcer(os.fsencode, self._note_encoded))
         with contextlib.suppress(ImportError):  # Python may have been built without it
             wrappers.append(Announcer(importlib.import_module("_sqlite3").connect, self._note_database))
@@ -435,6 +445,20 @@ class Observer:
         if self._is_in_call() and get_package(frame) != "tarfile" and self._is_own(find_caller()):
             self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
 
+    def _note_status(self, status: os.stat_result, path: Any, **_kwargs: Any) -> None:
+        if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(_find_direct_caller().f_code.co_names):
+            self._note_directory(path)
+
+    def _note_directory(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
+        if self._view is not None and self._is_own(_find_direct_caller()) and self._view.has_directory(path):
+            self._note_attributes(path)
+
+    def _note_attributes(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
+        """Note a use of what does not travel with a shared path. A copy by ``shutil`` does well without it."""
+        name = os.path.abspath(os.fsdecode(path))
+        if self._is_in_call() and self._is_own(_find_direct_caller()) and self._is_shared(name):
+            self._add(Kind.ATTRIBUTES, self._shorten(name))
+
     def _note_finalizer(
         self, _self: object, _obj: object, callback: Any, *args: Any, exitpriority: int | None = None, **_kwargs: Any
     ) -> None:
@@ -523,6 +547,14 @@ def _measure_observation(observation: tuple[str, str]) -> int:
 def _is_provided(kind: Kind, name: str) -> bool:
     """Return whether a later finder has provided a module."""
     return kind is Kind.MODULE and sys.modules.get(name) is not None
+
+
+def _find_direct_caller() -> FrameType:
+    """Return the frame that has asked for a path's attributes, also through ``pathlib`` or ``os.path``."""
+    for frame in iter_frames():
+        if frame.f_code.co_name not in _ACCESSORS or get_package(frame) not in ("genericpath", "pathlib"):
+            return frame
+    return sys._getframe()
 
 
 def _find_importer() -> FrameType | None:

@@ -177,6 +177,11 @@ class View:
             if self.is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
                 self._read[f"{path}/" if is_listed else path] = None
 
+    def has_directory(self, file: Any) -> bool:
+        """Return whether a path is one of the caller's directories, and not one that a call has created."""
+        original = self._find_original(self.layout.resolve(os.fsdecode(file)))
+        return original is not None and original.entry.action is Action.DIRECTORY
+
     def take_reads(self) -> list[str]:
         """Return the shared files that calls have tried to read since the last call of this method."""
         paths = list(self._read)

@@ -38,6 +38,10 @@ _TEXTS: Final = {
         "Spell them as os.listdir() does, because Linux distinguishes those names.",
     ),
     Kind.ACCOUNT: ("looked up a user or a group of this machine", "Look that up first, and pass it as an argument."),
+    Kind.ATTRIBUTES: (
+        "used extended attributes, or a directory's mode or times, which workers lack",
+        "Read or set them in the program instead.",
+    ),
     Kind.FINALIZER: (
         "registered finalizers, which workers do not run",
         "Let each call save or return its own results.",

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from swarm import _VARIABLES
 from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import is_credential_name, is_key_name, is_secret_variable
 from swarm.privacy.names import check_private
@@ -55,13 +56,13 @@ class Setting(NamedTuple):
 
 
 def _read_initial_variables() -> Mapping[str, str]:
-    """Return the environment with which this process started, or else the one that it has now."""
+    """Return the environment with which this process started, or else the one that it had when it imported us."""
     try:
         entries = os.fsdecode(Path("/proc/self/environ").read_bytes()).split("\0")
     except OSError:
         entries = []
     variables = {name: value for name, _, value in (entry.partition("=") for entry in entries)}
-    return variables if "PATH" in variables else dict(os.environ)  # setproctitle overwrites the original
+    return variables if "PATH" in variables else _VARIABLES  # setproctitle overwrites the original
 
 
 INITIAL_VARIABLES: Final = _read_initial_variables()

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import difflib
-import itertools
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import click
@@ -58,13 +57,26 @@ def python(arguments: tuple[str, ...], **options: Any) -> None:
     shares_files = options["files"] or options["read"]
     if shares_files and os.path.exists(arguments[0]) and any(word.endswith(".py") for word in arguments[1:]):
         _check_script(arguments[0])
-    for flag in itertools.takewhile(lambda argument: re.match("-[^cm]", argument), arguments):
+    for flag in _iter_flags(arguments):
         if flag.startswith("--") and flag != "--version":
             known = [name for parameter in python.params for name in parameter.opts]
             raise click.NoSuchOption(flag, possibilities=difflib.get_close_matches(flag, known))
-        if re.match(r"-[^WX]*[EIS]", flag):
+        if re.match(r"-[^WXcm]*[EIS]", flag):
             raise ConfigurationError(f"Python's option {flag} would keep the pools from being replaced")
     start_program(arguments, options)
+
+
+def _iter_flags(arguments: Iterable[str]) -> Iterator[str]:
+    """Yield Python's own options, without the values that follow them."""
+    words = iter(arguments)
+    for word in words:
+        if word == "-" or not word.startswith("-"):
+            return
+        yield word
+        if re.match("-[^WX-]*[cm]", word):
+            return
+        if re.fullmatch("-[^WX]*[WX]", word):
+            next(words, None)
 
 
 def _check_script(path: str) -> None:

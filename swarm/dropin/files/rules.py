@@ -53,6 +53,12 @@ def check_overlap(files: Iterable[str], read: Iterable[str]) -> None:
         raise ConfigurationError(f"both --read and --files name {min(both)}", hint=hint)
 
 
+def is_shared_temporary(files: Iterable[str]) -> bool:
+    """Return whether ``TMPDIR`` is among the paths that calls may write. Their temporary files then belong there."""
+    directory = os.environ.get("TMPDIR")
+    return bool(directory and find_root(os.path.realpath(directory), [*map(os.path.realpath, files)]))
+
+
 def build_layout(files: Collection[str], read: Collection[str] = (), *, lists_empty: bool = True) -> Layout:
     """Return this program's layout without its code, given checked paths. Only workers need its empty directories."""
     targets = set()

@@ -11,7 +11,7 @@ import os
 import pickle
 import pkgutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import CodeType, SimpleNamespace
 from typing import Any, BinaryIO, Final
@@ -25,6 +25,8 @@ __all__: list[str] = []
 #: A pickle, or the file that has it.
 Source = bytes | Path
 
+#: NumPy's own limit.
+_MAX_COPIED_BYTES: Final = 1000
 #: A worker's process is no child of ``multiprocessing``, so it notes here that it has run a task.
 PROCESS: Final = SimpleNamespace(has_run=False)
 
@@ -110,9 +112,19 @@ class _Part:
 class _PartUnpickler(pickle.Unpickler):
     earlier: Sequence[_Part]
 
+    def find_class(self, module: str, name: str) -> Any:
+        found = super().find_class(module, name)
+        return functools.partial(_load_array, found) if name == "_frombuffer" and module.startswith("numpy.") else found
+
     def persistent_load(self, reference: tuple[int, int | None]) -> Any:
         position, index = reference
         return self.earlier[position].value if index is None else self.earlier[position].memo[index]
+
+
+def _load_array(load: Callable[..., Any], *args: object) -> Any:
+    """Load an array. With the protocol of the standard pools, a small one owns its data, and so can be resized."""
+    array = load(*args)
+    return array.copy(order="K") if array.flags.writeable and array.nbytes <= _MAX_COPIED_BYTES else array
 
 
 def add_global(name: str, value: object) -> None:

@@ -44,7 +44,7 @@ _MAX_REMEMBERED: Final = 10_000
 _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
 _MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
-_TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a shared directory, and add --env TMPDIR."
+_TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a directory that you share with --files."
 _NETWORK_HINT: Final = "To let workers help, their owners can start them with --grant network."
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import compileall
 import contextlib
+import re
 import subprocess
 import sysconfig
 import tempfile
@@ -50,9 +51,7 @@ def prepare_runtime(python: str) -> Path:
         new = Path(temporary, "runtime")
         new.mkdir()
         if requirements:
-            Indexes(Path.cwd()).run(
-                ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={new}"]
-            )
+            _install(requirements, python, abi, new)
         for source in sources:
             (new / source.name).symlink_to(source)
         # The real module would look for the program in the other environment.
@@ -61,3 +60,17 @@ def prepare_runtime(python: str) -> Path:
         with contextlib.suppress(OSError):  # another command has been faster
             new.rename(directory)
     return directory
+
+
+def _install(requirements: list[str], python: str, abi: str, target: Path) -> None:
+    try:
+        Indexes(Path.cwd()).run(
+            ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={target}"]
+        )
+    except ConfigurationError as exc:
+        if not re.match(r"cpython-\d+t", abi):
+            raise
+        raise ConfigurationError(
+            f"{python} is a free-threaded Python, for which swarm python cannot install its compiled packages",
+            hint="activate an environment with the default build of Python",
+        ) from exc

@@ -7,6 +7,7 @@ import pytest
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 
 from swarm.dropin.encoding.pickling import Pickled, reduce_for_loky, reduce_for_multiprocessing
+from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.joblib_backend import _finish
 from swarm.errors import TaskError
 from swarm.pool.futures import CallFuture
@@ -31,6 +32,12 @@ def test_an_array_arrives_as_in_the_standard_pools(array):
 def test_an_ordinary_array_keeps_the_pickle_that_earlier_runs_have_recorded(reduce_argument):
     array = np.arange(3)
     assert dumps(array, reduce_argument) == dumps(array)
+
+
+def test_a_small_array_can_be_resized():
+    _, _, (array,), _ = CallReader([dumps((len, None))]).load(0, [], dumps(((np.arange(3),), {})))
+    array.resize(5, refcheck=False)
+    assert array.tolist() == [0, 1, 2, 0, 0]
 
 
 def test_a_memmap_stays_read_only_with_joblib(tmp_path):

@@ -150,6 +150,32 @@ def test_conflicting_or_invalid_choices_are_refused(run):
     assert "SWARM_WITH_LOCAL must be" in run("", exit_code=2, SWARM_WITH_LOCAL="always")
 
 
+@pytest.mark.parametrize("flags", ["-X utf8 -I", "-uW ignore -E", "-Xutf8 -bS"])
+def test_an_option_that_hides_the_drop_ins_is_refused(run, flags):
+    assert "would keep the pools from being replaced" in run("", *flags.split(), exit_code=2)
+
+
+@pytest.mark.parametrize("restart", ["execv(python, arguments)", "execle(python, *arguments, os.environ)"])
+def test_a_program_that_restarts_itself_keeps_the_drop_ins(run, restart):
+    source = f"""
+        import multiprocessing, os, sys
+
+        python, arguments = sys.executable, [sys.executable, *sys.argv, "again"]
+        if "again" not in sys.argv:
+            os.environ["PYTHONPATH"] = "own"
+            os.{restart}
+        with multiprocessing.Pool(1) as pool:
+            print(type(pool).__module__, os.environ["PYTHONPATH"], "SWARM_LAUNCH" in os.environ)
+    """
+    assert run(source) == "swarm.dropin.process_pool own False"
+
+
+def test_a_shared_temporary_directory_is_that_of_the_calls(monkeypatch, tmp_path):
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "results/tmp"))
+    assert parse_options(files=tmp_path / "results").variables == ("TMPDIR",)
+    assert parse_options(read=tmp_path / "results", files=tmp_path / "other").variables == ()
+
+
 def test_a_keyword_overrides_the_variable(monkeypatch):
     monkeypatch.setenv("SWARM_WITH_LOCAL", "Yes")
     assert parse_options().with_local is True
