@@ -170,6 +170,7 @@ def _build_model(kind: Any, given: Any, fields: Any, extra: Any, private: Any) -
 
 
 def _split_view(array: Any) -> Sequence[object]:
+    _require(getattr(array, "_mmap", None) is None, "it maps a file")
     return [sys.modules["numpy"].asarray(array)]
 
 
@@ -478,7 +479,7 @@ _CONVERSIONS: Final = (
     Conversion(r"_io\.(Bytes|String)IO", _split_stream, _build_stream),
     Conversion(r"datetime\.(date)?time", _split_clock, _build_clock),
     Conversion(r"pydantic\.main\.BaseModel", _split_model, _build_model, is_for_subclasses=True),
-    Conversion(r"numpy\.((rec\.)?recarray|matrix)", _split_view, _build_view),
+    Conversion(r"numpy\.((rec\.)?recarray|matrix|memmap)", _split_view, _build_view),
     Conversion(r"numpy\.ma\.(core\.)?MaskedArray", _split_masked, _build_masked),
     Conversion(r"numpy\.ma\.core\.MaskedConstant", lambda _: [], lambda kind: kind()),
     Conversion(r"scipy\.sparse\._\w+\.(csr|csc|coo)_(array|matrix)", _split_sparse, _build_sparse, "sparse"),

@@ -177,7 +177,7 @@ class JobLane(Lane):
             self._place.recount(self.get_run())
             if self._place.lacks_python:
                 self._return_groups()
-            elif self._place.are_isolated and not self._place.is_sharing:
+            elif self._place.are_isolated and not self._place.is_sharing and self.size > 1:
                 self._split_overdue()
 
     def use_idle(self) -> None:

@@ -115,6 +115,7 @@ LIBRARY_OBJECTS = [
     *(dt.time(1, tzinfo=pytz.UTC), np.ma.masked, np.ma.array([1.5]), np.ma.array([1, 2], "i1", mask=[0, 0])),
     np.ma.array([[1, 2], [3, 4]], mask=[[0, 1], [0, 0]], fill_value=7, hard_mask=True).T,
     *(np.ma.array([(1, 2)], "i4,f8", mask=[(0, 1)]), np.rec.array([(1, "a")], names="n,s"), np.eye(2).view(np.matrix)),
+    np.eye(2).view(np.memmap),
     *(FRAME.dtypes, pd.Series([Point(1)], ["a"], name="b"), pd.DatetimeTZDtype("s", "UTC")),
     *(TABLE, pa.concat_tables([TABLE, TABLE[1:]]), TABLE.to_batches()[0], pa.chunked_array([], pa.int8())),
     pa.array([True, None, False])[1:],

@@ -7,9 +7,10 @@ import pytest
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 
 from swarm.dropin.encoding.pickling import Pickled, reduce_for_loky, reduce_for_multiprocessing
+from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.joblib_backend import _finish
-from swarm.errors import TaskError
+from swarm.errors import TaskError, UnsupportedValue
 from swarm.pool.futures import CallFuture
 
 
@@ -45,6 +46,12 @@ def test_a_memmap_stays_read_only_with_joblib(tmp_path):
     array = np.memmap(tmp_path / "numbers", float, "r", offset=8)
     copy = ForkingPickler.loads(dumps(array, reduce_for_loky))
     assert (type(copy), copy.filename, copy.offset, describe(copy)) == (np.memmap, array.filename, 8, describe(array))
+
+
+def test_a_result_that_maps_a_file_is_not_copied(tmp_path):
+    array = np.memmap(tmp_path / "numbers", float, "w+", shape=2)
+    with pytest.raises(UnsupportedValue, match="maps a file"):
+        pack_result(array, (), may_pickle=False, dumps=dumps)
 
 
 @pytest.mark.parametrize("reason", ["crashed", "run_too_long"])
