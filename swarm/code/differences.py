@@ -71,7 +71,7 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         return
     if kind == Kind.WRITTEN and project.is_in_place and any(_find_paths(kind, name, project)):  # it is shared
         return
-    if kind in (Kind.WRITTEN, Kind.READ_ONLY):
+    if kind in (Kind.WRITTEN, Kind.READ_ONLY, Kind.ATTRIBUTES):
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.dropin.files.rules import check_overlap, check_paths
+from swarm.dropin.files.rules import check_overlap, check_paths, is_shared_temporary
 from swarm.dropin.hosts.places import Place, resolve_places
 from swarm.dropin.with_local import resolve_with_local
 from swarm.errors import ConfigurationError
@@ -78,6 +78,8 @@ def _parse(
     paths = check_paths([files] if isinstance(files, str | os.PathLike) else files)
     read_only = check_paths([read] if isinstance(read, str | os.PathLike) else read, "--read")
     check_overlap(paths, read_only)
+    if "TMPDIR" not in variables and is_shared_temporary(paths):
+        variables += ("TMPDIR",)
     needs_login = client is not None or bool(job.reward_wei or job.labels or job.is_spot_checked)
     grants = (grant,) if isinstance(grant, str) else tuple(grant)
     places = _choose_places(on, grants, needs_login=needs_login)

@@ -394,6 +394,7 @@ class ThisMachine(LocalSwarm):
     gaps = None
     is_in_place = False
     lacks_python = False
+    are_isolated = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         processes = pool.processes
