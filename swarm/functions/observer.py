@@ -474,7 +474,12 @@ class Observer:
     def _note_attributes(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
         """Note a use of what does not travel with a shared path. A copy by ``shutil`` does well without it."""
         name = os.path.abspath(os.fsdecode(path))
-        if self._is_in_call() and self._is_own(_find_direct_caller()) and self._is_shared(name):
+        if (
+            self._in_place is None
+            and self._is_in_call()
+            and self._is_own(_find_direct_caller())
+            and self._is_shared(name)
+        ):
             self._add(Kind.ATTRIBUTES, self._shorten(name))
 
     def _note_finalizer(
