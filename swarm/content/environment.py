@@ -78,6 +78,8 @@ class Kind(enum.StrEnum):
     ACCOUNT = "account"
     #: A function that a call has registered with ``multiprocessing.util.Finalize``, for the exit of its process.
     FINALIZER = "finalizer"
+    #: The name of a file or a directory that ``tempfile`` has created during this task, and that is gone again.
+    REMOVED = "removed"
 
 
 #: A kind and a name. Later releases may add kinds.

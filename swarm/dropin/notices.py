@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import textwrap
+from collections.abc import Iterator
+from contextvars import ContextVar
 from typing import Final
 
 from swarm.content.environment import Kind
@@ -18,7 +21,48 @@ LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python
 WAIT_HINT: Final = "To start on this machine without waiting, use: swarm python --with-local"
 VARIABLE_HINT: Final = "To send a variable, use swarm python --env NAME, or env=[NAME]."
 _FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
-NOTICES: Final = Notices(
+#: The start of a notice that matters only if a worker's result counts.
+CAVEAT: Final = "Results may differ:"
+
+_holder: Final[ContextVar[Caveats | None]] = ContextVar("caveats", default=None)
+
+
+class _SharedNotices(Notices):
+    def add(self, message: str, *, key: str | None = None) -> None:
+        caveats = _holder.get()
+        if caveats is not None and not caveats.is_released and message.startswith(CAVEAT):
+            caveats.held[message] = key
+        else:
+            super().add(message, key=key)
+
+
+class Caveats:
+    """One pool's warnings of the ways in which workers differ. Its calls may yet all run on this machine."""
+
+    def __init__(self) -> None:
+        self.held: Final[dict[str, str | None]] = {}
+        self.is_released = False
+
+    @contextlib.contextmanager
+    def hold(self) -> Iterator[None]:
+        """Keep back the caveats that this thread adds to ``NOTICES``, unless they have been released."""
+        token = _holder.set(self)
+        try:
+            yield
+        finally:
+            _holder.reset(token)
+            if self.is_released:  # another thread may have done that meanwhile
+                self.release()
+
+    def release(self) -> None:
+        """Log the caveats, and any later ones at once."""
+        self.is_released = True
+        for message, key in self.held.copy().items():
+            NOTICES.add(message, key=key)
+            self.held.pop(message, None)
+
+
+NOTICES: Final = _SharedNotices(
     {
         Kind.MODULE: "Import them by name in the function.",
         Kind.PATH: "To share them, add --read {path} before the script's name, or read=[...].\n"

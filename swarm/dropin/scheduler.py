@@ -225,9 +225,7 @@ class Scheduler:
             try:
                 outcomes.append((call, *read()))
             except NeedsThisMachine:
-                call.is_staying = True
-                with self._lock:
-                    self._staying.append(call)
+                self._keep_here(call)
             except BaseException as exc:  # noqa: BLE001 -- the program's streams and classes may raise anything
                 outcomes.append((call, False, _as_failure(exc)))
         self._retire([call for call, _, _ in outcomes], work, call_s)
@@ -236,6 +234,16 @@ class Scheduler:
                 call.finish(is_success, value)
         if self._workers is not None or len(self._lanes[self._own]) <= self._own.size:
             self._advance()
+
+    def _keep_here(self, call: Call) -> None:
+        """Queue a call for the own lane. The rest of a fixed chunk follows it, and must not run if it fails."""
+        with self._lock:
+            calls = [call]
+            while call.is_fixed and self._waiting and self._waiting[0].chunk == call.chunk:
+                calls.append(self._waiting.popleft())
+            for one in calls:
+                one.is_staying = True
+            self._staying.extend(calls)
 
     def _list_running(self) -> list[tuple[Lane, Group]]:
         return [(lane, group) for lane, groups in self._lanes.items() for group in groups]
@@ -329,7 +337,8 @@ class Scheduler:
                 if sharing.is_worth_connecting(backlog_s, workers.start_s):
                     workers.connect()
                 return
-            limit = workers.size * (2 if call_s < _SHORT_CALL_S + 10 * workers.round_trip_s else 1)
+            depth = 2 if call_s < _SHORT_CALL_S + 10 * workers.round_trip_s else 1
+            limit = depth * (workers.size - workers.abandoned)
             if len(self._lanes[workers]) >= limit or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
                 return
             self._start(workers, self._take_offer(workers, first), endings)

@@ -13,6 +13,9 @@ __all__: list[str] = []
 _FIRST_BACKLOG_S: Final = 2.0
 #: Once workers are ready, or the program has run for that long, less is enough.
 _MIN_BACKLOG_S: Final = 0.3
+#: A program that has run for this long may consist of many short maps, as a sampler does, so even less is enough.
+_LONG_RUN_S: Final = 30.0
+_LONG_RUN_BACKLOG_S: Final = 0.05
 #: A worker is late once it has taken this many times as long as expected.
 _LATE_FACTOR: Final = 1.5
 #: Own processes may idle for this share of the time that ``python`` would take, in case workers are about to finish.
@@ -30,8 +33,9 @@ def is_worth_connecting(backlog_s: float, sending_s: float) -> bool:
         backlog_s: The time for which the waiting calls would occupy the own lane.
         sending_s: The time that sending their globals would take.
     """
-    expected_s = max(backlog_s, time.monotonic() - _started_at)
-    return backlog_s > _MIN_BACKLOG_S and expected_s > _FIRST_BACKLOG_S + sending_s
+    elapsed_s = time.monotonic() - _started_at
+    min_backlog_s = _MIN_BACKLOG_S if elapsed_s < _LONG_RUN_S else _LONG_RUN_BACKLOG_S
+    return backlog_s > min_backlog_s and max(backlog_s, elapsed_s) > _FIRST_BACKLOG_S + sending_s
 
 
 def is_worth_offering(backlog_s: float, round_trip_s: float) -> bool:

@@ -64,6 +64,8 @@ _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "imp
 _MAX_PER_DIRECTORY: Final = 5
 #: The number of a command's arguments, and of the words in each, that may name files.
 _MAX_WORDS: Final = 30
+#: The number of removed temporary files that a report names.
+_MAX_REMOVED: Final = 100
 #: The limit on what a process remembers.
 _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
@@ -107,6 +109,8 @@ class Observer:
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
         self._written: set[str] = set()
+        #: The last paths that ``tempfile`` has created since the previous report.
+        self._temporary: Final[collections.deque[str]] = collections.deque(maxlen=_MAX_REMOVED)
         #: The instruction that last went through all variables. If it copies them, it has not asked for any.
         self._iteration: tuple[CodeType, int] | None = None
         #: The program names temporary files itself, so its other processes may expect to find them.
@@ -160,6 +164,8 @@ class Observer:
         lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
         wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
         wrappers.append(Announcer(os.fsencode, self._note_encoded))
+        creators = (tempfile.mkdtemp, tempfile._mkstemp_inner)  # type: ignore[attr-defined]
+        wrappers += [Wrapper(one, self._note_error, self._note_created) for one in creators]
         with contextlib.suppress(ImportError):  # Python may have been built without it
             wrappers.append(Announcer(importlib.import_module("_sqlite3").connect, self._note_database))
         return wrappers
@@ -181,10 +187,11 @@ class Observer:
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         observations = self._list_withheld_reads()
+        removed = self._take_removed()
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not (candidates or read_files or observations or self._repeated):
+        elif not (candidates or read_files or observations or removed or self._repeated):
             return _EMPTY_REPORT
         else:
             self._new = []
@@ -192,6 +199,8 @@ class Observer:
         is_partial = _fill_report(observations, new.values())
         if self._view is not None:
             self._repeat(observations, new)
+        if removed and not _fill_report(complete := list(observations), removed):
+            observations = complete
         return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=is_partial, read_files=read_files)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
@@ -213,6 +222,15 @@ class Observer:
         """Return the observations that may void a result. They are in every report, and no limit drops them."""
         observations = [_encode_observation(Kind.WITHHELD, name) for name in sorted(self._missed)]
         return observations + [_encode_observation(Kind.ALL_VARIABLES, name) for name in sorted(self._copiers)]
+
+    def _take_removed(self) -> list[tuple[str, str]]:
+        paths = [self._temporary.popleft() for _ in range(len(self._temporary))]
+        # Unlike os.path.lexists(), a listing is not taken for a search that has failed.
+        with contextlib.suppress(OSError):
+            left = "/".join(self._list_directory(tempfile.tempdir)) if paths else ""  # a name may have been extended
+            names = (name for directory, name in map(os.path.split, paths) if directory == tempfile.tempdir)
+            return [_encode_observation(Kind.REMOVED, name) for name in names if name not in left]
+        return []
 
     def _repeat(self, observations: list[tuple[str, str]], new: Collection[tuple[Kind, str]]) -> None:
         """Add the earlier observations that still hold to a report, latest first, and remember its new ones."""
@@ -359,6 +377,9 @@ class Observer:
 
     def _note_temporary(self, _directory: str) -> None:
         self._names_temporary_files |= self._is_own(find_caller())
+
+    def _note_created(self, created: Any, *_args: Any, **_kwargs: Any) -> None:
+        self._temporary.append(os.fsdecode(created[1] if isinstance(created, tuple) else created))
 
     def _note_glob(self, _paths: object, pathname: Any, *, root_dir: Any = None, **_kwargs: Any) -> None:
         pattern = os.path.join(glob.escape(os.fsdecode(root_dir or "")), os.fsdecode(pathname))

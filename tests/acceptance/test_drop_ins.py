@@ -116,6 +116,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("script_classes", True),
         ("cleared_global", False),
         ("library_secret", False),
+        ("registered_dialect", False),
         ("spawn_loaded", False),
     ],
 )

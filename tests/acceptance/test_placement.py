@@ -348,10 +348,13 @@ for name in ("IMG.JPG", "Img.jpg", "img.jpg", "Z\\xfcrich.csv"):
 
 def test_workers_stop_getting_a_function_that_they_fail_three_times(caller):
     source = """
-import random
+import random, tempfile
+def use_scratch():
+    with tempfile.TemporaryDirectory() as directory, tempfile.NamedTemporaryFile() as file:
+        return directory, file.name, socket.gethostname()
 with multiprocessing.Pool() as pool:
     print(sum(pool.apply(random.Random, [n]).random() == random.Random(n).random() for n in range(10)))
-    print(pool.apply(socket.gethostname))
+    print(pool.apply(use_scratch)[2])
 """
     output, messages = run(caller, source)
     assert (output, "All further calls of random.Random() run on this machine." in messages) == ("10\nsandbox\n", True)

@@ -91,6 +91,11 @@ class Lane(abc.ABC):
         """The time that the lane may need before its first call."""
         return 0.0
 
+    @property
+    def abandoned(self) -> int:
+        """The number of groups that have been taken back, but still occupy a process."""
+        return 0
+
     def accepts(self, call: Call) -> bool:
         """Return whether a call may run here. The own lane accepts all."""
         return not call.is_staying

@@ -11,7 +11,7 @@ import re
 import shutil
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -45,6 +45,7 @@ _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
 _MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 _TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a shared directory, and add --env TMPDIR."
+_STATE_HINT: Final = "If calls need something that the program registers or sets, do that in the pool's initializer."
 _NETWORK_HINT: Final = "To let workers help, their owners can start them with --grant network."
 
 
@@ -75,20 +76,25 @@ class Gaps:
 
     Args:
         is_isolated: Returns whether a result's attempt can have had no effect outside its sandbox.
-        is_sharing: The own lane runs calls anyway, so it also confirms every exception.
-        max_strikes: See ``MAX_STRIKES``.
+        is_sharing: The own lane runs calls anyway, so it confirms every exception, and not only the first of a type.
+        is_ordered: The pool has one process, so its calls must move to the own lane together, or not at all.
 
     Attributes:
         stopped: The functions that workers no longer get.
     """
 
-    def __init__(self, is_isolated: Callable[[Result], bool], *, is_sharing: bool, max_strikes: int) -> None:
+    def __init__(self, is_isolated: Callable[[Result], bool], *, is_sharing: bool, is_ordered: bool) -> None:
         self.stopped: Final[set[str]] = set()
         self.is_isolated: Final = is_isolated
         self._is_sharing: Final = is_sharing
-        self._max_strikes: Final = max_strikes
+        self._is_ordered: Final = is_ordered
+        self._max_strikes: Final = 1 if is_ordered else MAX_STRIKES
         self._lock: Final = threading.RLock()
         self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
+        #: The workers' exceptions that the own lane has yet to confirm, by the IDs of their calls.
+        self._doubted: Final[dict[int, str]] = {}
+        #: The functions and the types of exceptions that it has confirmed.
+        self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
         self._compared: Final[TTLCache[Observation, tuple[list[Distribution], list[Difference]]]] = TTLCache(
@@ -112,18 +118,38 @@ class Gaps:
                     bundle.renew()
         return gap or _TAINTED
 
-    def judge_error(self, result: Result, error: BaseException) -> Gap | None:
+    def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Gap | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
         if result.reason == Reason.SETUP_FAILED:  # the call has not started
             return Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
         gap = _find_in_error(error)
-        if gap is None and self._is_sharing:  # a C library may have lacked something
-            gap = Gap("error", f"it failed on a worker:\n{_describe(error)}") if _is_foreign(error) else Gap(None)
+        if gap is None and _is_foreign(error):
+            gap = Gap("error", f"it failed on a worker:\n{_describe(error)}") if self._is_sharing else None
+        elif gap is None and self._needs_confirmation(function, error) and self.is_isolated(result):
+            self._doubted[call] = _describe(error)
+            return Gap(None)
         return gap if gap is not None and self.is_isolated(result) else None
 
+    def note_own_success(self, function: str, calls: Iterable[int]) -> None:
+        """Stop offering a function if one of these calls has failed on a worker."""
+        for call in calls:
+            if (error := self._doubted.pop(call, None)) is not None:
+                reason = f"a call that succeeds here has failed on a worker:\n{error}"
+                self.report(function, Gap("unconfirmed", reason, _STATE_HINT, is_final=True))
+
+    def note_own_error(self, function: str, calls: Iterable[int], error: BaseException) -> None:
+        for call in calls:
+            if self._doubted.pop(call, None) is not None:
+                self._confirmed.add((function, type(error).__name__))
+
     def judge_value(self, result: Result) -> Gap | None:
-        """Return a gap if a task's values name a temporary file of its sandbox, and its attempt may be discarded."""
-        if _TEMPORARY_PATH not in (result.raw_record or b"") or not self.is_isolated(result):
+        """Return a gap if a task's values name a file that is left in its sandbox, and its attempt may be discarded."""
+        record = result.raw_record or b""
+        if _TEMPORARY_PATH in record and (report := read_environment(result)):
+            for kind, name in report.observations:
+                if kind == Kind.REMOVED:
+                    record = record.replace(_TEMPORARY_PATH + name.encode(), b"")
+        if _TEMPORARY_PATH not in record or not self.is_isolated(result):
             return None
         return Gap("temporary", "its result names a temporary file", _TEMPORARY_HINT)
 
@@ -150,6 +176,13 @@ class Gaps:
             NOTICES.add(explain_stay(subject, gap.reason, gap.remedy), key=f"{function} stays for {gap.kind}")
         elif is_last:
             NOTICES.add(wrap_notice(f"All further calls of {function}() run on this machine."))
+
+    def _needs_confirmation(self, function: str, error: BaseException) -> bool:
+        """Return whether to repeat a call that has raised an exception. Its worker may lack state that is not found."""
+        if self._is_sharing or function in self.stopped:
+            return True
+        is_new = (function, type(error).__name__) not in self._confirmed
+        return is_new and isinstance(error, Exception) and not self._is_ordered
 
     def _compare(self, function: str, report: EnvironmentReport, bundle: Bundle, used: ContentRef) -> Gap | None:
         lacking: set[Distribution] = set()

@@ -58,12 +58,14 @@ class _Offer:
 
     Attributes:
         sent: The copy that the job has.
+        is_isolated: Only isolated workers can take that.
         can_take_back: It has had no effect, because its worker is isolated or has not started it.
         answered_at: When the root last said that it has been started, or when that was first asked.
     """
 
     finish: Finish
     sent: Group | None = None
+    is_isolated: bool = False
     can_take_back: bool = True
     answered_at: float | None = None
 
@@ -105,6 +107,10 @@ class HelperLane(Lane):
     def start_s(self) -> float:
         return _SENDING_FACTOR * self.program.digest_s
 
+    @property
+    def abandoned(self) -> int:
+        return 0 if self._sender is None else self._sender.lane.abandoned
+
     def accepts(self, call: Call) -> bool:
         if call.is_staying or not call.is_prepared or call.context.name in POOLS.differing:
             return False
@@ -127,7 +133,9 @@ class HelperLane(Lane):
         self._unsent.put(group)
 
     def watch(self, group: Group, finish: Finish) -> Finish:
-        return finish if self._sampler is None else self._sampler.watch(group, finish)
+        if self._sender is None or self._sampler is None:
+            return finish
+        return self._sampler.watch(group, self._sender.lane.watch(group, finish))
 
     def cancel(self, group: Group) -> None:
         offer = self._offers.get(group)
@@ -143,7 +151,8 @@ class HelperLane(Lane):
                 return False
             del self._offers[group]
             if offer.sent is not None and self._sender is not None:
-                self._sender.lane.take_back(offer.sent)
+                lane = self._sender.lane
+                (lane.abandon if offer.is_isolated else lane.take_back)(offer.sent)
         return True
 
     def release(self) -> None:
@@ -271,7 +280,7 @@ class HelperLane(Lane):
             if (offer := self._offers.get(group)) is None:
                 return
             offer.sent = sent
-            offer.can_take_back = is_isolated
+            offer.can_take_back = offer.is_isolated = is_isolated
             try:
                 sender.lane.run(sent, functools.partial(self._finish, group))
             except Exception:
@@ -287,7 +296,10 @@ class HelperLane(Lane):
         if offer is None:
             return
         if isinstance(outcome, Outcome):
-            readers = {index: _claim(group.calls[index], read) for index, read in outcome.finished.items()}
+            readers = {
+                index: functools.partial(self._claim, group.calls[index], read)
+                for index, read in outcome.finished.items()
+            }
             offer.finish(attrs.evolve(outcome, finished=readers))
         elif isinstance(outcome, ConfigurationError) and not offer.can_take_back:
             offer.finish(outcome)
@@ -296,6 +308,15 @@ class HelperLane(Lane):
             if not (offer.can_take_back or was_requested):
                 _warn_of_repetition(group, "The pool's job has ended")
             offer.finish(Outcome(staying=range(len(group.calls))))
+
+    def _claim(self, call: Call, read: Reader) -> tuple[bool, Any]:
+        assert self._sender is not None  # noqa: S101 -- the call has been sent
+        call.receiver.start()
+        if not call.is_wanted:  # the scheduler then cancels it
+            raise NeedsThisMachine
+        outcome = read()
+        self._sender.caveats.release()
+        return outcome
 
     def _stop(self, error: BaseException) -> None:
         """Stop using the workers, and give back the groups that they have not been sent."""
@@ -310,22 +331,12 @@ class HelperLane(Lane):
                     self._finish(group, Outcome())
             if self._sender is not None and not self._offers:
                 self._sender.release()
-                self._sender.dispatcher.close()
+                self._sender.lane.close()
             self._unsent.get()
 
 
 class _Explained(Exception):
     """Workers cannot help, and the program has been told why."""
-
-
-def _claim(call: Call, read: Reader) -> Reader:
-    def read_if_wanted() -> tuple[bool, Any]:
-        call.receiver.start()
-        if not call.is_wanted:  # the scheduler then cancels it
-            raise NeedsThisMachine
-        return read()
-
-    return read_if_wanted
 
 
 def _warn_of_repetition(group: Group, cause: str) -> None:

@@ -43,6 +43,10 @@ __all__: list[str] = []
 _REQUESTS_PER_TASK: Final = 4
 #: A task that takes longer beside its calls has probably waited for a process.
 _MAX_ROUND_TRIP_S: Final = 1.0
+#: Cancelling a task ends its process, and a new one needs about this long for its imports.
+_RESTART_S: Final = 3.0
+#: Until the first result, workers may need this long to install packages and to start.
+_FIRST_START_S: Final = 60.0
 
 
 @attrs.define(eq=False)
@@ -83,6 +87,8 @@ class JobLane(Lane):
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
         self._samples: Final[set[PendingCall]] = set()
+        #: The tasks whose results will be dropped, with the time at which that was decided.
+        self._abandoned: Final[dict[PendingCall, float]] = {}
 
     @property
     def size(self) -> int:
@@ -93,6 +99,10 @@ class JobLane(Lane):
         if self._round_trip_s == math.inf:
             return min(_MAX_ROUND_TRIP_S, _REQUESTS_PER_TASK * self._place.round_trip_s)
         return min(_MAX_ROUND_TRIP_S, self._round_trip_s)
+
+    @property
+    def abandoned(self) -> int:
+        return len(self._abandoned)
 
     def get_run(self) -> Run:
         """Return the job, after waiting until the root has created it."""
@@ -150,6 +160,33 @@ class JobLane(Lane):
         self._withdraw(group)
         return True
 
+    def abandon(self, group: Group) -> None:
+        """Take back a group of isolated workers, but give its tasks some time to finish, so that their processes last.
+
+        Otherwise, a program whose maps are shorter than the workers' imports would never get their help.
+        """
+        if (attempts := self._give_up(group)) is None:
+            return
+        for task in attempts.tasks:
+            self._recorder.record_discarded((self.get_run().job, task.number))
+            with self._lock:
+                self._abandoned[task] = time.monotonic()
+            task.future.add_done_callback(functools.partial(self._finish_abandoned, task))
+
+    def watch(self, group: Group, finish: Finish) -> Finish:
+        gaps = self._place.gaps
+        if gaps is None or not any(call.is_staying for call in group.calls):
+            return finish
+
+        def confirm_and_finish(outcome: Outcome | BaseException) -> None:
+            if isinstance(outcome, Outcome):
+                gaps.note_own_success(group.name, [group.calls[index].id for index in outcome.finished])
+            else:
+                gaps.note_own_error(group.name, [call.id for call in group.calls], outcome)
+            finish(outcome)
+
+        return confirm_and_finish
+
     def list_tasks(self, group: Group) -> list[TaskId | None]:
         """Return the IDs of a running group's tasks. One that the root has not yet stored has none."""
         with self._lock:
@@ -163,6 +200,7 @@ class JobLane(Lane):
         self._dispatcher.check_open()
 
     def poll(self, finished: int, submitted: int) -> None:
+        self._cancel_abandoned()
         if finished < submitted:
             with self._lock:
                 keys = {call.map_key for group in self._running for call in group.calls}
@@ -192,7 +230,7 @@ class JobLane(Lane):
 
     def close(self) -> None:
         with self._lock:
-            for task in list(self._samples):
+            for task in (*self._samples, *self._abandoned):
                 self._dispatcher.cancel(task)
             self._dispatcher.close()
 
@@ -203,16 +241,34 @@ class JobLane(Lane):
         self._dispatcher.wait()
 
     def _withdraw(self, group: Group) -> _Attempts | None:
-        """Cancel a group's tasks, whether or not they have started. Return None if one of them has already counted."""
+        """Cancel a group's tasks, whether or not they have started."""
+        attempts = self._give_up(group)
+        for task in attempts.tasks if attempts else ():
+            self._dispatcher.cancel(task)
+        return attempts
+
+    def _give_up(self, group: Group) -> _Attempts | None:
+        """Keep a group's tasks from counting. Return None if one of them has already counted."""
         with self._lock:
             attempts = self._running.get(group)
             if attempts is None or attempts.is_decided:
                 return None
             attempts.is_decided = True
             del self._running[group]
-        for task in attempts.tasks:
-            self._dispatcher.cancel(task)
         return attempts
+
+    def _finish_abandoned(self, task: PendingCall, future: Future[Result]) -> None:
+        with self._lock:
+            del self._abandoned[task]
+        if not future.cancelled():
+            self._warm_at = min(self._warm_at, time.monotonic())
+
+    def _cancel_abandoned(self) -> None:
+        with self._lock:
+            abandoned = list(self._abandoned.items())
+        for task, since in abandoned:
+            if time.monotonic() > min(since + _FIRST_START_S, max(since, self._warm_at) + _RESTART_S):
+                self._dispatcher.cancel(task)
 
     def _return_groups(self) -> None:
         remedy = f"To let workers help, their owners can run 'uv python install {OWN_PYTHON}', and restart them."

@@ -30,7 +30,7 @@ from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
 from swarm.dropin.lanes.calls import Context
-from swarm.dropin.lanes.gaps import MAX_STRIKES, Gaps
+from swarm.dropin.lanes.gaps import Gaps
 from swarm.dropin.lanes.output import OutputRelay
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.reuse import Succession, hold_succession
@@ -113,10 +113,8 @@ class OtherMachines(SharedSwarm):
         self.is_sharing = pool.placement is Placement.BOTH
         self.are_isolated = False
         self.gaps: Gaps | None = None
-        if pool.placement.falls_back:  # a pool of one process runs its calls in order, so they move together
-            self.gaps = Gaps(
-                self._is_isolated, is_sharing=self.is_sharing, max_strikes=1 if count == 1 else MAX_STRIKES
-            )
+        if pool.placement.falls_back:
+            self.gaps = Gaps(self._is_isolated, is_sharing=self.is_sharing, is_ordered=count == 1)
         #: Whether each worker isolates its calls, by its address.
         self._isolation: Final[dict[str, bool]] = {}
         self._run: Run | None = None
@@ -196,7 +194,7 @@ class OtherMachines(SharedSwarm):
         released = self.variables.add_words(self._words | state.words)
         return Layer(pickle_alone(os.environ.update, (released,)), [], []) if released else None
 
-    def announce(self, layer: Layer, state: State) -> None:
+    def announce(self, layer: Layer, _state: State) -> None:
         """Say what a layer has, before it is sent."""
         NOTICES.add_names("Sending these environment variables", sorted(self.variables.sent))
         if withheld := sorted(self.variables.withheld):
@@ -208,8 +206,6 @@ class OtherMachines(SharedSwarm):
             "These globals cannot be pickled, so workers have them as after an import, without later changes",
             layer.imported,
         )
-        if "getpid" in state.names:
-            NOTICES.add("os.getpid() is the same in every sandbox. Do not use it as a seed or a name.")
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
             NOTICES.add(_ENCODING_NOTICE.format(encoding))
 

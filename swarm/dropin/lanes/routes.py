@@ -144,7 +144,7 @@ class Outcomes:
             # A pickle may name one of the call's files, so it is loaded only after those.
             if not (self._route.may_pickle and self.has_value(index)):
                 outcome = self.peek(index)
-            self._check(gaps, index, outcome)
+            self._check(gaps, index, outcome, author.call)
         failure = None
         if self._files is not None:
             try:
@@ -168,10 +168,10 @@ class Outcomes:
         outcomes = () if self.result.manifest is None else self.result.manifest.outcomes
         return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
 
-    def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None) -> None:
+    def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
         gap = None
         if outcome is not None and not outcome[0]:
-            gap = gaps.judge_error(self.result, outcome[1])
+            gap = gaps.judge_error(self._route.name, call, self.result, outcome[1])
         elif not self._is_judged:
             self._is_judged = True
             self._value_gap = gaps.judge_value(self.result)

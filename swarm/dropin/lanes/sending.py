@@ -13,6 +13,7 @@ import attrs
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.calls import ISOLATED_LABEL
+from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.dropin.guest import runner
@@ -26,11 +27,13 @@ from swarm.dropin.lanes.names import name_program
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.notices import CAVEAT, NOTICES, Caveats
 from swarm.dropin.pickles.copies import Copies
+from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.dropin.pickles.state import Layer, State
+from swarm.dropin.pickles.state import Layer, State, is_own
 from swarm.dropin.placement import Placement
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain
@@ -43,6 +46,7 @@ __all__: list[str] = []
 #: Every call repeats its layers, so larger ones are uploaded once.
 _MAX_INLINE_LAYER_BYTES: Final = 2048
 _NUMBERS: Final = frozenset({bool, float, int})
+_PROCESS_ID_NOTICE: Final = f"{CAVEAT} os.getpid() is the same in every sandbox.\nDo not use it as a seed or a name."
 
 
 class Sender:
@@ -54,10 +58,12 @@ class Sender:
 
     Attributes:
         is_refused: The root does not let this user run calls on its workers.
+        caveats: If the own lane has the calls too, they must be released once a worker's result counts.
     """
 
     def __init__(self, pool: PoolSettings, program: Globals) -> None:
         self.is_refused = False
+        self.caveats: Final = Caveats()
         is_local = pool.placement is Placement.LOCAL_SWARM
         self.place: Final = (ThisMachine if is_local else OtherMachines)(pool, program.environment)
         self._pool: Final = pool
@@ -133,7 +139,10 @@ class Sender:
             self._shipments.clear()
             measure = self.program.state.measure()
             self._state.follow()
-            self._send_state(name)  # the bundle's notices cover the shared files that it has
+            with self.caveats.hold():
+                self._send_state(name)  # the bundle's notices cover the shared files that it has
+            if not self._is_late:
+                self.caveats.release()
             self._fingerprint = self._define(name)
             self._measure = measure
         self._send_files(map_key, arguments)
@@ -253,6 +262,7 @@ class Sender:
         self._unsent += filter(None, [self._state.take_layer()])
         if self._imitation is not None:
             self._imitation.check_calls()
+            self._check_process_id()
         self._is_interrupted = False
         if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
             self._has_arguments = True
@@ -271,6 +281,13 @@ class Sender:
         for layer in self._unsent:
             self.place.announce(layer, self._state)
         self._upload_layers()
+
+    def _check_process_id(self) -> None:
+        if "getpid" in self._state.names:
+            values = (*self._state.values.values(), *list(self.program.state.called.values()))
+            functions = {function for value in values for function in list_functions(value)}
+            if relies_on_process_id(one for one in functions if is_own(one.__globals__.get("__name__", ""))):
+                NOTICES.add(_PROCESS_ID_NOTICE)
 
     def _upload_layers(self) -> None:
         """Upload the unsent layers as one part, or separately if joining them would copy a large one."""

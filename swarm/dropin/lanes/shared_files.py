@@ -141,9 +141,17 @@ def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
 
 def _announce_total(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Collection[str]) -> None:
     sizes = [stamp.size_bytes for path, stamp in stamps.items() if stamp is not DIRECTORY and path not in withheld]
-    names = [show_path(Path(root)) + ("" if os.path.exists(root) else " (does not exist yet)") for root in roots]
     files = number_of(len(sizes), "file", grouped=True)
-    NOTICES.add(f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(names))}", key=f"files {roots}")
+    NOTICES.add(
+        f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(map(_name_root, roots)))}",
+        key=f"files {roots}",
+    )
+
+
+def _name_root(root: str) -> str:
+    if (name := show_path(Path(root))) == os.curdir:
+        return f"{Path(root).name} (the working directory)"
+    return name if os.path.exists(root) else f"{name} (does not exist yet)"
 
 
 @contextlib.contextmanager

@@ -48,6 +48,9 @@ class Dispatcher:
     def cancel(self, task):
         force_cancel(task.future)
 
+    def close(self):
+        pass
+
 
 def ignore(*_):
     pass
@@ -59,6 +62,7 @@ def schedule(count):
     place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
     place.lacks_python = False
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
+    recorder.record_discarded = ignore
     dispatcher = Dispatcher()
     scheduler = Scheduler(FakeLane("own"), JobLane(place, dispatcher, recorder))
     return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
@@ -106,6 +110,18 @@ def test_a_failed_copy_leaves_the_decision_to_the_original():
     assert future.result(0) == 42
 
 
+@pytest.mark.parametrize("is_completed", [True, False])
+def test_an_abandoned_task_keeps_its_process_until_the_lane_closes_but_never_counts(is_completed):
+    scheduler, (task,), (future,) = schedule(1)
+    lane = scheduler._workers
+    lane.abandon(*scheduler._lanes[lane])
+    assert (task.future.done(), lane.abandoned) == (False, 1)
+    if is_completed:
+        complete(task, int)
+    lane.close()
+    assert (task.future.cancelled(), lane.abandoned, future.done()) == (not is_completed, 0, False)
+
+
 @pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, GeneratorExit])
 def test_an_error_during_delivery_fails_only_its_own_call(kind):
     def interrupt():
@@ -135,6 +151,7 @@ class FakeLane(Lane):
     """A lane whose calls return its name."""
 
     size = 2
+    abandoned = 0
 
     def __init__(self, name, refused=(), *, call_s=0.001):
         self.name = name
@@ -236,6 +253,23 @@ def test_an_idle_process_waits_for_a_long_call_that_is_due():
     drain(own)
     drain(workers)
     assert list_results(futures) == ["own", "own", "own", "workers", "workers"]
+
+
+def test_a_process_that_has_an_abandoned_group_gets_no_other():
+    own, workers, _, _ = share(100, call_s=1.0)
+    workers.abandoned = 1
+    workers.finish_first()
+    assert (len(own.running), len(workers.running)) == (2, 1)
+
+
+def test_the_rest_of_a_fixed_chunk_follows_a_discarded_call():
+    def discard():
+        raise NeedsThisMachine
+
+    own, workers = FakeLane("own"), FakeLane("workers")
+    submit(Scheduler(own, workers), 3, is_fixed=True)
+    workers.running.popitem()[1](Outcome(finished={0: discard}, count=1, has_failed=True))
+    assert ([len(group.calls) for group in own.running], workers.running) == ([3], {})
 
 
 def test_an_own_group_never_has_calls_of_two_chunks():

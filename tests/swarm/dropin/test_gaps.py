@@ -1,0 +1,110 @@
+"""The confirmation of workers' exceptions, and the warnings that depend on where calls run."""
+
+import os
+import random
+from pathlib import Path
+
+import pytest
+
+from swarm.api.results import Result
+from swarm.dropin.checking.process_ids import relies_on_process_id
+from swarm.dropin.lanes.gaps import Gaps
+from swarm.dropin.notices import CAVEAT, NOTICES, Caveats
+from swarm.model import Reason, Status
+
+FAILURE = Result(task="task", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR)
+
+
+def create_gaps(*, is_isolated=True, is_sharing=False, is_ordered=False):
+    return Gaps(lambda _: is_isolated, is_sharing=is_sharing, is_ordered=is_ordered)
+
+
+@pytest.mark.parametrize("is_sharing", [False, True])
+def test_an_exception_is_repeated_here_until_its_function_and_type_are_confirmed(is_sharing):
+    gaps = create_gaps(is_sharing=is_sharing)
+    assert gaps.judge_error("f", 1, FAILURE, ValueError())
+    assert gaps.judge_error("f", 2, FAILURE, ValueError())
+    gaps.note_own_error("f", [1], ValueError())
+    assert bool(gaps.judge_error("f", 3, FAILURE, ValueError())) == is_sharing
+    assert gaps.judge_error("f", 4, FAILURE, KeyError())
+    assert gaps.judge_error("g", 5, FAILURE, ValueError())
+    assert not gaps.stopped
+
+
+def test_a_function_stays_here_once_a_call_has_failed_only_on_a_worker():
+    gaps = create_gaps()
+    gaps.judge_error("f", 1, FAILURE, ValueError())
+    gaps.note_own_success("f", [2])
+    assert not gaps.stopped
+    gaps.note_own_success("f", [1])
+    assert gaps.stopped == {"f"}
+
+
+@pytest.mark.parametrize("options", [{"is_isolated": False}, {"is_ordered": True}])
+def test_a_call_is_not_repeated_if_that_could_repeat_or_reorder_effects(options):
+    assert create_gaps(**options).judge_error("f", 1, FAILURE, ValueError()) is None
+
+
+def test_a_caveat_waits_until_it_is_released(monkeypatch):
+    logged = []
+    monkeypatch.setattr("swarm.pool.notices.POOL_LOG.warning", lambda _, message: logged.append(message))
+    caveat, other = f"{CAVEAT} {os.urandom(8).hex()}", os.urandom(8).hex()
+    caveats = Caveats()
+    with caveats.hold():
+        NOTICES.add(caveat)
+        NOTICES.add(other)
+    assert logged == [other]
+    caveats.release()
+    assert logged == [other, caveat]
+
+
+def record(number):
+    random.seed(number)
+    pid = os.getpid()
+    print(f"process {pid} has started")
+    with open("log.txt", "a") as file:
+        print(pid, file=file)
+    return {"by": f"host:{pid}"}
+
+
+def seed_directly():
+    random.seed(os.getpid())
+
+
+def mix():
+    return os.getpid() * 7919
+
+
+def seed_through_a_function(number):
+    value = mix() + number
+    return random.Random(value)
+
+
+def name_a_file():
+    name = f"part-{os.getpid()}.csv"
+    print(name)
+
+
+def name_a_directory():
+    return Path("out") / str(os.getpid())
+
+
+def join_a_path():
+    return os.path.join("out", str(os.getpid()))
+
+
+@pytest.mark.parametrize(
+    ("functions", "expected"),
+    [
+        ([record], False),
+        ([mix], False),
+        ([seed_directly], True),
+        ([mix, seed_through_a_function], True),
+        ([name_a_file], True),
+        ([name_a_directory], True),
+        ([join_a_path], True),
+        ([eval("lambda: os.getpid()")], True),
+    ],
+)
+def test_only_a_seed_or_a_name_relies_on_the_process_id(functions, expected):
+    assert relies_on_process_id(functions) == expected
