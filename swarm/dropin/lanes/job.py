@@ -43,10 +43,8 @@ __all__: list[str] = []
 _REQUESTS_PER_TASK: Final = 4
 #: A task that takes longer beside its calls has probably waited for a process.
 _MAX_ROUND_TRIP_S: Final = 1.0
-#: Cancelling a task ends its process, and a new one needs about this long for its imports.
-_RESTART_S: Final = 3.0
-#: Until the first result, workers may need this long to install packages and to start.
-_FIRST_START_S: Final = 60.0
+#: The time that an abandoned task gets. It costs little, because the own lane has started the same calls later.
+_ABANDONED_S: Final = 30.0
 
 
 @attrs.define(eq=False)
@@ -161,9 +159,9 @@ class JobLane(Lane):
         return True
 
     def abandon(self, group: Group) -> None:
-        """Take back a group of isolated workers, but give its tasks some time to finish, so that their processes last.
+        """Take back a group of isolated workers, but give its tasks some time to finish.
 
-        Otherwise, a program whose maps are shorter than the workers' imports would never get their help.
+        Cancelling a task ends its process, so workers would never help if maps were shorter than their imports.
         """
         if (attempts := self._give_up(group)) is None:
             return
@@ -257,17 +255,15 @@ class JobLane(Lane):
             del self._running[group]
         return attempts
 
-    def _finish_abandoned(self, task: PendingCall, future: Future[Result]) -> None:
+    def _finish_abandoned(self, task: PendingCall, _future: Future[Result]) -> None:
         with self._lock:
             del self._abandoned[task]
-        if not future.cancelled():
-            self._warm_at = min(self._warm_at, time.monotonic())
 
     def _cancel_abandoned(self) -> None:
         with self._lock:
             abandoned = list(self._abandoned.items())
         for task, since in abandoned:
-            if time.monotonic() > min(since + _FIRST_START_S, max(since, self._warm_at) + _RESTART_S):
+            if time.monotonic() - since > _ABANDONED_S:
                 self._dispatcher.cancel(task)
 
     def _return_groups(self) -> None:

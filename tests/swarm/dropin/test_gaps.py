@@ -103,7 +103,7 @@ def join_a_path():
         ([name_a_file], True),
         ([name_a_directory], True),
         ([join_a_path], True),
-        ([eval("lambda: os.getpid()")], True),
+        ([eval("lambda: os.getpid()")], True),  # noqa: S307 -- it has no source
     ],
 )
 def test_only_a_seed_or_a_name_relies_on_the_process_id(functions, expected):
