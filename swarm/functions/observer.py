@@ -191,7 +191,7 @@ class Observer:
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not (candidates or read_files or observations or removed or self._repeated):
+        elif not any((candidates, read_files, observations, removed, self._repeated)):
             return _EMPTY_REPORT
         else:
             self._new = []
@@ -199,8 +199,7 @@ class Observer:
         is_partial = _fill_report(observations, new.values())
         if self._view is not None:
             self._repeat(observations, new)
-        if removed and not _fill_report(complete := list(observations), removed):
-            observations = complete
+        observations = _add_if_room(observations, removed)
         return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=is_partial, read_files=read_files)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
@@ -534,6 +533,11 @@ def _fill_report(observations: list[tuple[str, str]], new: Iterable[tuple[str, s
         if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
             return True
     return False
+
+
+def _add_if_room(observations: list[tuple[str, str]], optional: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    extended = list(observations)
+    return observations if not optional or _fill_report(extended, optional) else extended
 
 
 def _measure_observation(observation: tuple[str, str]) -> int:

@@ -6,7 +6,7 @@ import ast
 import inspect
 import re
 import textwrap
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from types import FunctionType
 from typing import Final
 
@@ -31,13 +31,18 @@ def relies_on_process_id(functions: Iterable[FunctionType]) -> bool:
             if "getpid" in function.__code__.co_names:
                 return True
     bindings = [binding for node in nodes for binding in _list_bindings(node)]
-    derived = {"getpid"}
-    while new := {name for name, value in bindings if name not in derived and _mentions(value, derived)}:
-        derived |= new
+    derived = _find_derived(bindings)
     uses = [*bindings, *(use for node in nodes for use in _list_arguments(node))]
     if any(_NEEDS_UNIQUE.search(name) and _mentions(value, derived) for name, value in uses):
         return True
     return any(_is_file_name(node) and _mentions(node, derived) for node in nodes)
+
+
+def _find_derived(bindings: Sequence[tuple[str, ast.expr]]) -> set[str]:
+    derived = {"getpid"}
+    while new := {name for name, value in bindings if name not in derived and _mentions(value, derived)}:
+        derived |= new
+    return derived
 
 
 def _list_bindings(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
