@@ -80,6 +80,8 @@ class Kind(enum.StrEnum):
     FINALIZER = "finalizer"
     #: A shared path whose extended attributes a call has used, or a shared directory whose mode or times it has.
     ATTRIBUTES = "attributes"
+    #: The name of a file or a directory that ``tempfile`` has created during this task, and that is gone again.
+    REMOVED = "removed"
 
 
 #: A kind and a name. Later releases may add kinds.

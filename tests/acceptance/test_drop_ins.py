@@ -118,6 +118,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("stuck_call", True),
         ("cleared_global", False),
         ("library_secret", False),
+        ("registered_dialect", False),
         ("spawn_loaded", False),
     ],
 )

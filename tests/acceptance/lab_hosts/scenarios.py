@@ -72,7 +72,7 @@ def check_again(lab: Lab, directory: Path) -> dict[str, float]:
     before_bytes = lab.sent_bytes()
     _open_caller(lab, directory).run("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
     figures["MB sent for the second search"] = (lab.sent_bytes() - before_bytes) / 1e6
-    assert figures["MB sent for the second search"] < 1
+    assert figures["MB sent for the second search"] < 1, figures
     return figures
 
 
