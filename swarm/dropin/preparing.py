@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from multiprocessing.reduction import ForkingPickler
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky, reduce_for_multiprocessing
+from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
@@ -25,6 +25,7 @@ from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
+from swarm.dropin.pickles.reducers import reduce_argument
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.secrets import is_secret_variable
@@ -178,8 +179,8 @@ class Preparer:
 
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
-            reduce_argument = reduce_for_loky if self._is_joblib else reduce_for_multiprocessing
-            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reduce_argument)
+            reducer = reduce_for_loky if self._is_joblib else reduce_argument
+            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reducer)
         return series.pickler
 
     def _is_stateless(self, chunk: Chunk, series: Series) -> bool:

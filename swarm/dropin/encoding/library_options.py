@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import sys
 import warnings
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from swarm.content.dropin_format import pin
 
 __all__: list[str] = []
+
+#: With these actions, NumPy passes an error to the program's handler.
+_HANDLED: Final = ("call", "log")
 
 
 class _Library(NamedTuple):
@@ -25,7 +29,7 @@ def _keep_plain(options: Mapping[str, object]) -> dict[str, object]:
 
 
 def _read_numpy(numpy: Any) -> object:
-    errors = {name: action for name, action in numpy.geterr().items() if action not in ("call", "log")}
+    errors = {name: action for name, action in numpy.geterr().items() if action not in _HANDLED}
     return errors, _keep_plain(numpy.get_printoptions())
 
 
@@ -36,6 +40,10 @@ def _write_numpy(numpy: Any, options: Any) -> None:
 
 
 def _read_pandas(pandas: Any) -> object:
+    return _keep_plain(_list_changed(pandas))
+
+
+def _list_changed(pandas: Any) -> dict[str, object]:
     """Return the changed options. The public functions would warn of each deprecated one."""
     config = pandas._config.config
     changed = {}
@@ -43,7 +51,7 @@ def _read_pandas(pandas: Any) -> object:
         group, key = config._get_root(name)
         if group[key] != option.defval and name != "plotting.backend":  # setting that imports a package
             changed[name] = group[key]
-    return _keep_plain(changed)
+    return changed
 
 
 def _write_pandas(pandas: Any, options: Mapping[str, object]) -> None:
@@ -69,6 +77,33 @@ def read_options() -> dict[str, object]:
             except AttributeError:  # an unknown version
                 warnings.warn(f"the options of {name} cannot be read, so workers use its defaults", stacklevel=1)
     return options
+
+
+def read_functions() -> dict[str, Any]:
+    """Return the options that are functions, by their library and name. They are sent only if they have no data."""
+    found: dict[str, Any] = {}
+    with contextlib.suppress(AttributeError, KeyError):  # it has not been imported, or is an unknown version
+        numpy = sys.modules["numpy"]
+        printing = numpy.get_printoptions()
+        found["numpy"] = {name: printing[name] for name in ("formatter", "override_repr") if printing.get(name)}
+        if handled := {name: action for name, action in numpy.geterr().items() if action in _HANDLED}:
+            found["numpy"]["errors"] = handled, numpy.geterrcall()
+    with contextlib.suppress(AttributeError, KeyError):
+        changed = _list_changed(sys.modules["pandas"])
+        found["pandas"] = {name: value for name, value in changed.items() if callable(value)}
+    return {library: options for library, options in found.items() if options}
+
+
+def list_function_steps(library: str, options: Mapping[str, Any]) -> Iterator[tuple[Any, tuple[object, ...]]]:
+    """Yield the steps that set what ``read_functions`` has returned for a library."""
+    if library != "numpy":
+        yield apply_options, (library, options)
+        return
+    printing = dict(options)
+    errors, handler = printing.pop("errors", ({}, None))
+    yield apply_options, (library, (errors, printing))
+    if errors:
+        yield sys.modules["numpy"].seterrcall, (handler,)
 
 
 def list_used(libraries: Collection[str], modules: Collection[str]) -> list[str]:

@@ -7,6 +7,7 @@ a call sees what an initializer or an earlier call has stored there.
 from __future__ import annotations
 
 import contextlib
+import enum
 import functools
 import gc
 import hashlib
@@ -24,14 +25,16 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import swarm
 from swarm.content.dropin_format import CLOUDPICKLE, FUNCTIONS, VOLATILE, pin
+from swarm.dropin.encoding import definitions
+from swarm.dropin.encoding.definitions import MAIN as MAIN  # noqa: PLC0414
+from swarm.dropin.encoding.definitions import Reduced
 
 __all__: list[str] = []
 
-MAIN: Final = "__main__"
 #: Returns what ``__reduce__`` would, or None to pickle a value as usual.
 Reducer = Callable[[Any], Any]
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
@@ -64,13 +67,6 @@ def _load_cloudpickle() -> Any:
 
 
 _Base: Any = _load_cloudpickle().Pickler
-
-
-class Reduced(NamedTuple):
-    """A substitute that is loaded as the result of a call."""
-
-    function: Callable[..., object]
-    args: tuple[object, ...]
 
 
 def _sort_set(constant: object) -> object:
@@ -113,6 +109,7 @@ class Pickler(_Base):  # type: ignore[misc]
     """
 
     reduce_argument: Reducer | None = None
+    _adds_slots = True
 
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
@@ -146,17 +143,37 @@ class Pickler(_Base):  # type: ignore[misc]
             return pkgutil.resolve_name, (f"{MAIN}:{name}",)
         if name := _name_singleton(value) or _name_import(value):
             return pkgutil.resolve_name, (name,)
-        if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
-            return _reduce_function(value, self._cells)
-        if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
-            return _make_cached, (value.__wrapped__, value.cache_parameters())
+        if reduced := self._reduce_definition(value):
+            return reduced
         if kind is threading.local:
             return kind, (), vars(value)
         if kind in _LOCKS:
             return _LOCKS[kind], ()
-        if kind is MethodType and getattr(value.__self__, getattr(value, "__name__", ""), None) == value:
+        if kind is MethodType and self._is_attribute(value):
             return getattr, (value.__self__, value.__name__)  # cloudpickle would copy a library's class method
         return self._reduce_with_cloudpickle(value)
+
+    def _reduce_definition(self, value: Any) -> tuple[object, ...] | None:
+        """Reduce a function or a named type of the main module."""
+        kind = type(value)
+        if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
+            return _reduce_function(value, self._cells)
+        if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
+            return _make_cached, (value.__wrapped__, value.cache_parameters())
+        if definitions.is_dispatcher(value) and value.__module__ == MAIN:
+            return definitions.reduce_dispatcher(value)
+        if definitions.is_named_type(value) and value.__module__ == MAIN:
+            return definitions.reduce_named_type(value)
+        return None
+
+    def _is_attribute(self, method: MethodType) -> bool:
+        """Return whether the receiver can get a method from its object. A class that is being copied is still empty."""
+        owner = method.__self__
+        if issubclass(type(owner), type) and owner.__module__ == MAIN and not find_main_name(owner, self._known):
+            is_inherited = getattr(method.__func__, "__module__", MAIN) != MAIN
+            if not is_inherited:
+                return False
+        return bool(getattr(owner, getattr(method, "__name__", ""), None) == method)
 
     def _reduce_with_cloudpickle(self, value: Any) -> Any:
         """Reduce a value, and keep the names that cloudpickle drops."""
@@ -171,14 +188,24 @@ class Pickler(_Base):  # type: ignore[misc]
             return build, tuple(args)
         reduced = (self.reduce_argument and self.reduce_argument(value)) or super().reducer_override(value)
         match reduced:
-            case (_, _, (dict(attributes), _), *_) if issubclass(type(value), type):
+            case (_, arguments, (dict(attributes), _), *_) if issubclass(type(value), type):
                 attributes["__qualname__"] = value.__qualname__
                 attributes.pop("__firstlineno__", None)
                 attributes.pop("__slotnames__", None)  # copyreg adds it when it first pickles an instance
+                if isinstance(value, enum.EnumType):
+                    return definitions.complete_enum(value, reduced)
+                if self._adds_slots:
+                    definitions.add_slots(value, arguments)
         return reduced
 
 
-class _DigestingPickler(Pickler):
+class DescribingPickler(Pickler):
+    """A pickler for fingerprints. It does not repeat a class's ``__slots__``, so those of version 0.4.0 still match."""
+
+    _adds_slots = False
+
+
+class _DigestingPickler(DescribingPickler):
     """A pickler that describes what a fork inherits. Its pickles are never loaded."""
 
     def reducer_override(self, value: Any) -> Any:
@@ -321,7 +348,9 @@ def is_definition(value: object) -> bool:
 
 
 def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
-    """Return the qualified name of a function or class, if that leads to it from the main module's globals."""
+    """Return the qualified name of a function, class or named type, if that leads to it from the main module."""
+    if definitions.is_named_type(value):
+        return value.__name__ if value.__module__ == MAIN and namespace.get(value.__name__) is value else None
     if not is_definition(value) or getattr(value, "__module__", None) != MAIN:
         return None
     first, *others = value.__qualname__.split(".")

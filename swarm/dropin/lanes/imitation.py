@@ -8,25 +8,29 @@ import operator
 import pkgutil
 import signal
 import sys
-from collections.abc import Callable, Iterator
-from types import FunctionType
-from typing import Final
+from collections.abc import Iterator
+from types import BuiltinFunctionType, FunctionType
+from typing import Any, Final
 
 from swarm.content.dropin_format import RUNNER
-from swarm.dropin.encoding.pickling import MAIN, Reduced, dumps, is_definition, pickle_alone
-from swarm.dropin.guest.layers import set_global
+from swarm.dropin.encoding import library_options
+from swarm.dropin.encoding.definitions import Reduced
+from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, pickle_alone
+from swarm.dropin.guest.batches import CHANGED_GLOBALS
+from swarm.dropin.guest.layers import import_submodule, set_global
+from swarm.dropin.lanes.definitions import Definitions, Step
 from swarm.dropin.lanes.fingerprints import read_seeded_state
 from swarm.dropin.lanes.libraries import Libraries
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.places import OtherMachines
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.notices import NOTICES, wrap_notice
-from swarm.dropin.pickles.effects import Effects
+from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import find_edited
-from swarm.dropin.pickles.state import Global, Layer, State
+from swarm.dropin.pickles.state import Global, Layer, State, is_own
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.placement import Placement
 from swarm.errors import SwarmError
@@ -35,7 +39,7 @@ from swarm.privacy.source import describe_function
 
 __all__: list[str] = []
 
-Step = tuple[Callable[..., object], tuple[object, ...]]
+_TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
 
 
 class Imitation:
@@ -58,11 +62,15 @@ class Imitation:
         # A method would form a cycle, which would keep the program's objects from being finalised.
         self._refuse: Final = functools.partial(_refuse, pool.placement)
         self._libraries: Final = Libraries(program, place, name, self._refuse)
+        self._definitions: Final = Definitions(state, self._refuse)
         self._compared: Final[set[Global | None]] = set()
         #: The effects of the functions that have been called, in order, each with its name.
         self._effects: Final[dict[object, tuple[str, Effects]]] = {}
         self._functions: Final[set[int]] = set()
-        self._has_handlers = False
+        self._handlers: Final = dict(program.handlers)
+        self._options: Final = dict(program.option_functions)
+        self._imported: Final[set[str]] = set()
+        self._changed: Final[set[str]] = set()
 
     def pickle_start(self) -> bytes:
         """Return the step that tells a worker whose rules to follow. One of 0.4.0 ignores it."""
@@ -82,9 +90,15 @@ class Imitation:
         self._compared.update(keys)
         if difference := self._program.find_change(self._state, keys):
             self._refuse(difference)
-        if self._start_method != "loky":
-            with self._refuse_on_error():
+        with self._refuse_on_error():
+            self._definitions.check_copies()
+            if self._start_method != "loky":
+                self._definitions.check_reducers()
                 self._check_effects()
+        if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
+            self._refuse("inspect.getsource(), but workers lack the source of the main module")
+        if "_identity" in self._state.names and "current_process" in self._state.names:
+            _warn("the numbers in current_process()._identity are random on workers, and do not start at 1.")
 
     def take_layers(self) -> Iterator[Layer]:
         """Yield the layers that must follow the globals. The bundle must have the modules of those.
@@ -92,13 +106,20 @@ class Imitation:
         Raises:
             NeedsThisMachine: Workers would give other results.
         """
+        steps: list[Step] = []
         if self._start_method == "fork":
             if file := find_edited(self._place.project):
                 self._refuse(f"a module that has been edited since its import ({show_path(file)})")
-            steps = [*self._list_handlers(), *self._list_cells()]
-            yield from filter(None, [self._state.take_layer()])
-            for function, args in steps:
-                yield Layer(self._state.pickle_step(function, *args), [], [])
+            yield from self._list_imports()
+            steps += (*self._list_handlers(), *self._list_held())
+        with self._refuse_on_error():
+            if self._start_method == "loky":
+                yield from self._list_changed()
+            else:
+                steps += (*self._list_options(), *self._definitions.list_registrations())
+        yield from filter(None, [self._state.take_layer()])
+        for function, args in steps:
+            yield Layer(self._state.pickle_step(function, *args), [], [])
         if self._start_method == "fork" or self._program.script is not None:
             with self._refuse_on_error():
                 yield from filter(None, [self._libraries.take_layer(self._state)])
@@ -132,12 +153,23 @@ class Imitation:
                 self._check_reads(name, effects, earlier)
                 for module in unseeded:
                     _warn(f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed.")
+            self._check_views(effects)
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
 
+    def _check_views(self, effects: Effects) -> None:
+        """Check for an array that calls change, and that shares its memory with another global. Copies would not."""
+        numpy = get_namespace("numpy")
+        values = self._state.values
+        arrays = {key: value for key, value in values.items() if type(value) is numpy.get("ndarray")}
+        for key in sorted((effects.changed | effects.assigned) & arrays.keys()):
+            array = arrays[key]
+            if any(one is not array and numpy["may_share_memory"](one, array) for one in arrays.values()):
+                self._refuse(f"an array that calls change, and that shares its memory with another global ({key})")
+
     def _check_main_block(self, initializer: Effects) -> None:
-        """Check for a global that the main block has had another module change. New interpreters skip that block."""
+        """Check for a global that the main block has changed through a call. New interpreters skip that block."""
         script = self._program.script
         if script is None:
             return
@@ -146,11 +178,12 @@ class Imitation:
             if use.action is Action.CALL and not use.function and script.is_guarded(use.line):
                 module, path = use.locate(get_namespace(MAIN))
                 effects = Effects(get_namespace(module).get(path[0]) if path else None)
-                changed |= effects.assigned | effects.changed
+                changed.update(effects.assigned, effects.changed, list_passed_changes(use, get_namespace(MAIN)))
         for effects in (initializer, *(one for _, one in self._effects.values())):  # each process repeats these
             changed -= effects.assigned | effects.changed
-        for key in sorted(changed & self._state.values.keys()):
-            if key.module != MAIN and not is_definition(self._state.values[key]):
+        used = {Global(key.module, key.name.partition(".")[0]) for key in self._state.values}
+        for key in sorted(changed & used):
+            if key.module != MAIN or key.name in script.names:
                 self._refuse(f"a global that new interpreters may have with another value ({key})")
 
     def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:
@@ -182,57 +215,102 @@ class Imitation:
                 seeded.add(module if path == ("seed",) else "")
         return seeded
 
+    def _list_changed(self) -> Iterator[Layer]:
+        """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""
+        functions = list(self._program.state.called.values())
+        names = {key.name for function in functions for key in Effects(function).changed if key.module == MAIN}
+        if not names <= self._changed:
+            self._changed.update(names)
+            yield Layer(pickle_alone(set_global, (MAIN, CHANGED_GLOBALS, sorted(self._changed))), [], [])
+
+    def _list_imports(self) -> Iterator[Layer]:
+        """Yield the steps that import the program's loaded modules, so that no call repeats their effects."""
+        for module in sorted(self._state.own_modules & self._state.list_loaded() - self._imported):
+            self._imported.add(module)
+            yield Layer(pickle_alone(import_submodule, (module,)), [], [])
+
     def _list_handlers(self) -> Iterator[Step]:
-        """Yield the steps that install the handlers of timers, once calls can start one."""
-        if self._has_handlers or self._state.names.isdisjoint(("alarm", "setitimer")):
-            return
-        self._has_handlers = True
-        for number, handler in self._program.handlers.items():
+        """Yield the steps that install the handlers of signals, once calls can cause those."""
+        names = self._state.names
+        for number, handler in list(self._handlers.items()):
+            is_timed = number in _TIMER_SIGNALS and not names.isdisjoint(("alarm", "setitimer"))
+            is_raised = number.name in names and not names.isdisjoint(("raise_signal", "getpid", "pthread_kill"))
+            if not (is_timed or (is_raised and is_own(str(getattr(handler, "__module__", None))))):
+                continue
+            del self._handlers[number]
             if self._has_only_code(handler):
                 self._state.pickle_part(handler)
                 yield signal.signal, (int(number), handler)
             else:
                 self._refuse(f"a signal handler that cannot be sent ({number.name})")
 
-    def _has_only_code(self, handler: object) -> bool:
-        """Return whether a handler can be sent without any further data, which could be secret."""
-        if type(handler) is not FunctionType or handler.__closure__:
-            return False
-        has_new_globals = not Effects(handler).read <= self._state.values.keys()
-        return not (has_new_globals or self._place.has_secret(describe_function(handler)))
+    def _list_options(self) -> Iterator[Step]:
+        """Yield the steps that set a library's options that are functions, when calls first use it."""
+        for library in library_options.list_used(self._options, self._state.modules):
+            options = self._options.pop(library)
+            if name := next((name for name, value in options.items() if not self._has_only_code(value)), None):
+                self._refuse(f"an option of {library} that cannot be sent ({name})")
+            else:
+                self._state.add_fingerprint(f"a function of {library}", self._state.pickle_part(options).data)
+                yield from library_options.list_function_steps(library, options)
 
-    def _list_cells(self) -> Iterator[Step]:
-        """Yield the steps that give a module's decorated functions the globals that they hold.
+    def _has_only_code(self, value: Any) -> bool:
+        """Return whether some functions can be sent without any further data, which could be secret."""
+        if type(value) in (dict, tuple):
+            return all(map(self._has_only_code, value.values() if type(value) is dict else value))
+        if type(value) is BuiltinFunctionType and type(value.__self__) is str:  # such as "{:.2f}".format
+            value = value.__self__
+        if type(value) is str:
+            return not self._place.has_secret(value.encode(errors="replace"))
+        if type(value) is not FunctionType:
+            return value is None or (is_definition(value) and value.__module__ == "builtins")
+        if value.__closure__ or not Effects(value).read <= self._state.values.keys():
+            return False
+        data = _try_pickling(value)
+        return data is not None and not any(map(self._place.has_secret, (data, describe_function(value))))
+
+    def _list_held(self) -> Iterator[Step]:
+        """Yield the steps that give a module's decorated functions their defaults, and what their closures hold.
 
         A worker replaces a global, but the function that its import has created would keep the original.
         """
-        functions = [one for one in self._state.list_scanned() if one.__closure__ and id(one) not in self._functions]
+        functions = [one for one in self._state.list_scanned() if id(one) not in self._functions]
         self._functions.update(map(id, functions))
         for function in functions:
-            if (path := _find_path(function)) is None:
-                continue
-            closure = Reduced(pkgutil.resolve_name, (f"{path}.__closure__",))
-            for index, cell in enumerate(function.__closure__ or ()):
-                with contextlib.suppress(ValueError):  # it is empty
-                    if self._add_held(cell.cell_contents):
-                        yield (
-                            setattr,
-                            (Reduced(operator.getitem, (closure, index)), "cell_contents", cell.cell_contents),
-                        )
+            if is_own(str(function.__module__)) and (path := _find_path(function)):
+                yield from self._list_defaults(function, path)
+                yield from self._list_cells(function, path)
+
+    def _list_defaults(self, function: FunctionType, path: str) -> Iterator[Step]:
+        """Pass on the defaults that the globals have under the name of a function's outermost wrapper."""
+        for name in ("__defaults__", "__kwdefaults__") if path.endswith(".__wrapped__") else ():
+            defaults = self._state.values.get(Global(function.__module__, f"{function.__qualname__}.{name}"))
+            if defaults is not None and defaults is getattr(function, name) and _try_pickling(defaults):
+                yield setattr, (Reduced(pkgutil.resolve_name, (path,)), name, defaults)
+
+    def _list_cells(self, function: FunctionType, path: str) -> Iterator[Step]:
+        closure = Reduced(pkgutil.resolve_name, (f"{path}.__closure__",))
+        for index, cell in enumerate(function.__closure__ or ()):
+            with contextlib.suppress(ValueError):  # it is empty
+                if type(cell.cell_contents) in (bool, float, int) or self._add_held(cell.cell_contents):
+                    yield setattr, (Reduced(operator.getitem, (closure, index)), "cell_contents", cell.cell_contents)
 
     def _add_held(self, value: object) -> bool:
         """Return whether an object in a closure is a global that workers get."""
-        if (key := self._state.find_global(value)) is None:
-            return False
-        try:
-            data = dumps(value)
-        except Exception:  # noqa: BLE001 -- workers have it as after an import
+        if (key := self._state.find_global(value)) is None or (data := _try_pickling(value)) is None:
             return False
         if key not in self._state.values and self._place.has_secret(data):
             self._refuse(f"a global that may be secret ({key})")
             return False
         self._state.add_global(*key)
         return True
+
+
+def _try_pickling(value: object) -> bytes | None:
+    try:
+        return dumps(value)
+    except Exception:  # noqa: BLE001 -- workers have it as after an import
+        return None
 
 
 def _find_path(function: FunctionType) -> str | None:

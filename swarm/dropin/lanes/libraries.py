@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
@@ -38,7 +39,7 @@ class Libraries:
     def take_layer(self, state: State) -> Layer | None:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
         project = self._place.project
-        all_sites = list(list_sites(state.list_loaded()))
+        all_sites = list(list_sites(state.list_loaded(), functools.cache(functools.partial(_is_used, state, project))))
         sites = [site for site in all_sites if self._is_inherited(site, project)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project)
         changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
@@ -83,11 +84,15 @@ class Libraries:
         return False
 
     def _report_unseen(self, sites: Sequence[Site], state: State) -> None:
-        """Name the setters that the script has certainly called, and whose effect was not found."""
+        """Report the setters and registrations that the script has certainly called, and whose effect was not found."""
         for site in sites:
             has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
             is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
-            if site.is_setter and has_run and not is_seen and site.target.path[-1] not in state.names:
+            if not has_run or is_seen or site.target.path[-1] in state.names:
+                continue
+            if site.is_registration:
+                self._refuse(f"a registration that cannot be sent ({site.target})")
+            elif site.is_setter:
                 notice = f"Results may differ: workers lack the effect of {site.target}()."
                 NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
 
@@ -100,6 +105,14 @@ def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
     for name, data in steps.items():
         state.add_fingerprint(f"the setting {name}", data)
     return Layer(b"".join(steps.values()), sorted(steps), []) if steps else None
+
+
+def _is_used(state: State, project: Project, module: str) -> bool:
+    """Return whether calls can reach a package, or name a part of the standard library."""
+    package = module.partition(".")[0]
+    if package in sys.stdlib_module_names:
+        return any(one.partition(".")[0].lstrip("_") == package.lstrip("_") for one in state.modules)
+    return bool(_select_used({module}, project))
 
 
 def _select_used(modules: set[str], project: Project) -> set[str]:

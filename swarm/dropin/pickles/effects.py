@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.state import GENERATOR_TYPES, Global, is_own
+from swarm.dropin.pickles.stores import list_stores
 from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
 
 __all__: list[str] = []
@@ -24,7 +25,7 @@ class Effects:
     Attributes:
         read: The program's globals that it uses, apart from definitions.
         assigned: Those that it binds.
-        changed: Those that it changes in place.
+        changed: Those that it changes in place, also through their methods or by passing them to a function.
         draws: The modules from whose global generators it draws.
         has_seed: It seeds or creates a generator.
     """
@@ -43,6 +44,7 @@ class Effects:
                 visited.add(function)
                 for use in list_function_uses(function.__code__):
                     pending += list_functions(self._add(use, function.__globals__))
+                    self.changed.update(list_passed_changes(use, function.__globals__))
 
     def _add(self, use: Use, namespace: Mapping[str, Any]) -> object:
         """Record a use, and return the program's object that it names."""
@@ -66,6 +68,14 @@ class Effects:
         elif not is_definition(get_namespace(module).get(path[0], get_namespace("builtins").get(path[0]))):
             self.read.add(key)
         return value
+
+
+def list_passed_changes(use: Use, namespace: Mapping[str, Any]) -> Iterator[Global]:
+    """Yield the program's globals that a call changes, and that it gets as its object or as arguments."""
+    for store in list_stores(use, namespace) if use.action is Action.CALL else ():
+        module, path = store.place
+        if store.is_passed and is_own(module):
+            yield Global(module, path[0])
 
 
 def list_functions(value: Any) -> Iterator[FunctionType]:

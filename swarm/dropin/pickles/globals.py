@@ -19,6 +19,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.encoding.library_options import read_functions
 from swarm.dropin.encoding.pickling import MAIN, Pickler
 from swarm.dropin.encoding.settings import read_settings
 from swarm.dropin.guest.layers import add_global
@@ -34,7 +35,6 @@ __all__: list[str] = []
 _INITIALIZER: Final = "the initializer"
 #: A global of these types can change only by being bound again, which a state does not see.
 _CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
-_TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
 _DIGEST_BYTES: Final = 32
 _numbers: Final = itertools.count(1)
 
@@ -52,7 +52,8 @@ class Globals:
         lock: Guards that.
         environment: The program's variables.
         settings: Its other settings. Some belong to the thread that creates the pool.
-        handlers: Its handlers for the signals of timers.
+        handlers: Its handlers of signals.
+        option_functions: The options of libraries that are functions.
         digest_s: The time that the digests have taken, which is a measure of the globals' size.
         script: The main module, if the own lane's processes import it again.
     """
@@ -63,7 +64,8 @@ class Globals:
         self.lock: Final = threading.RLock()
         self.environment: Final = dict(os.environ)
         self.settings: Final = read_settings({})
-        self.handlers: Final = {one: found for one in _TIMER_SIGNALS if callable(found := signal.getsignal(one))}
+        self.handlers: Final = {one: found for one in signal.Signals if callable(found := signal.getsignal(one))}
+        self.option_functions: Final = read_functions() if has_options else {}
         self.script: Script | None = None
         self.digest_s = 0.0
         self.is_released = False
@@ -83,6 +85,7 @@ class Globals:
             self.is_released = True
             self.state.release()
             self.handlers.clear()
+            self.option_functions.clear()
             self._pickler = None
             self._whole = None
             self._initializer = None

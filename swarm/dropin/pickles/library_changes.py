@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin.encoding.pickling import Reduced
+from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.pickles import library_values
 from swarm.dropin.pickles.library_sites import Variable
 from swarm.dropin.pickles.library_values import Address, Description
@@ -132,7 +132,9 @@ def _compare(variable: Variable, keys: tuple[Any, ...], old: Description | None,
             yield Change(variable, keys, data)
         return
     old_kind, old_digest, old_data, old_items = old
-    if items is not None and old_items is not None and variable.setter is None:
+    if old_kind == library_values.NO_OWNER != kind:
+        yield Change(variable, keys, None)
+    elif items is not None and old_items is not None and variable.setter is None:
         if variable.may_grow and not old_items.keys() <= items.keys():
             yield Change(variable, keys, data)
             return

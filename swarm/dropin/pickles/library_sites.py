@@ -1,23 +1,26 @@
 """The search for the libraries' variables that the program may have changed.
 
-These are the variables that its source assigns to, and those that the setters which it calls assign to. Libraries
-change many others by themselves, such as their caches, and a worker's copy of the library does that too.
+These are the variables that its source assigns to, those in which a library stores the arguments of its calls, and
+those that a function with the name of a setter assigns to. Libraries change many others by themselves, such as their
+caches, and a worker's copy of the library does that too.
 """
 
 from __future__ import annotations
 
+import abc
 import functools
-import inspect
 import re
 import sys
-from collections.abc import Iterator, Mapping
-from types import FunctionType, MethodType
+from collections.abc import Callable, Iterator, Mapping
+from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin.encoding.pickling import MAIN
+from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_values import Address
 from swarm.dropin.pickles.state import is_own
+from swarm.dropin.pickles.stores import list_stores, resolve
 from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 
 __all__: list[str] = []
@@ -25,12 +28,12 @@ __all__: list[str] = []
 #: These describe a process or a machine, or else ``settings`` and ``library_options`` send them.
 _EXCLUDED: Final = re.compile(
     r"(_?(asyncio|atexit|builtins|concurrent|decimal|faulthandler|gc|importlib|IPython|joblib|logging|multiprocessing"
-    r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|warnings)|mpmath\.mp"
+    r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)|mpmath\.mp"
     r"|numpy\.(random|set_printoptions|seterr)|pandas\.(options|set_option)|sklearn\.set_config)\b"
 )
 #: A function with such a name is called only in order to change a setting.
 _SETTER: Final = re.compile(r"(?i:set(?!up|diff|default$)|enable|disable)|use(_|$)")
-_POSSIBLE_SETTER: Final = re.compile(r"(?i)^(register|rc$)|config|context|option|limit")
+_POSSIBLE_SETTER: Final = re.compile(r"(?i)^rc$|config|context|option|limit")
 #: The number of functions through which a setter is followed.
 _MAX_DEPTH: Final = 4
 
@@ -63,29 +66,36 @@ class Site(NamedTuple):
         module: The program's module that has it.
         target: The library's module and the attributes that it names.
         is_setter: It certainly has an effect, even if no variable shows that.
+        is_registration: It gives the library something that calls may look up.
     """
 
     module: str
     use: Use
     target: Variable
     variables: tuple[Variable, ...]
-    is_setter: bool
+    is_setter: bool = False
+    is_registration: bool = False
 
 
-def list_sites(modules: set[str]) -> Iterator[Site]:
-    """Yield the sites in the main module, and in some others of the program."""
+def list_sites(modules: set[str], is_used: Callable[[str], bool]) -> Iterator[Site]:
+    """Yield the sites in the main module, and in some others of the program.
+
+    ``is_used`` gets a library's module. Reading source is slow, so most calls are followed only into those it accepts.
+    """
+    changes = []
     for module in (MAIN, *sorted(modules)):
-        for use in _list_candidates(module):
-            library, path = use.locate(get_namespace(module))
-            target = Variable(library, path)
-            if not path or not _is_library(target):
+        namespace = get_namespace(module)
+        for use in list_module_uses(module) if "__name__" in namespace else ():
+            target = Variable(*use.locate(namespace))
+            if not target.path or (use.action is Action.ASSIGN and len(use.path) == 1):
                 continue
-            if use.action is not Action.CALL:
-                yield Site(module, use, target, (_normalize(target),), is_setter=False)
-            elif not _EXCLUDED.match(str(getattr(function := _resolve(target), "__module__", None))):
-                variables = _list_set_variables(function) or _find_getter(target, use)
-                is_setter = use.argument_count is not None and _SETTER.match(path[-1]) is not None
-                yield Site(module, use, target, variables, is_setter)
+            if use.action is Action.CALL:
+                yield from _list_call_sites(Site(module, use, target, ()), is_used)
+            elif _is_library(target):
+                yield Site(module, use, target, (_normalize(target),))
+            elif is_own(target.module):
+                changes.append(Site(module, use, target, ()))
+    yield from _list_shared(changes)
 
 
 def list_module_uses(module: str) -> Iterator[Use]:
@@ -97,13 +107,68 @@ def list_module_uses(module: str) -> Iterator[Use]:
         yield from list_file_uses(file)
 
 
-def _list_candidates(module: str) -> Iterator[Use]:
-    for use in list_module_uses(module) if "__name__" in get_namespace(module) else ():
-        if use.action is Action.CALL:
-            if _SETTER.match(use.path[-1]) or _POSSIBLE_SETTER.search(use.path[-1]):
-                yield use
-        elif use.action is not Action.READ and len(use.path) > 1:
-            yield use
+def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Site]:
+    use = site.use
+    target = site.target
+    name = target.path[-1]
+    has_setter_name = bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
+    if not (_is_library(target) and (has_setter_name or (use.is_statement and is_used(target.module)))):
+        return
+    function = _resolve(target)
+    if _EXCLUDED.match(str(getattr(function, "__module__", None))) or _registers_own_class(site):
+        return
+    variables = tuple(_list_stored(site)) if is_used(target.module) else ()
+    is_registration = name.startswith("register") and bool(use.arguments)
+    if has_setter_name or name.startswith("register"):
+        variables += _list_set_variables(function) or _find_getter(target, use)
+    if is_registration:
+        variables += _list_registries(function)
+    is_setter = use.argument_count is not None and _SETTER.match(name) is not None
+    yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration)
+
+
+def _list_stored(site: Site) -> Iterator[Variable]:
+    """Yield the variables in which a call stores its arguments."""
+    for store in list_stores(site.use, get_namespace(site.module)):
+        if store.has_argument and _is_library(variable := Variable(*store.place)):
+            yield _normalize(variable)
+
+
+def _list_registries(function: object) -> tuple[Variable, ...]:
+    """Return the dictionaries in the module of a compiled function, whose source cannot be read."""
+    module = function.__module__ if type(function) is BuiltinFunctionType else ""
+    names = [name for name, value in get_namespace(module).items() if type(value) is dict and "__" not in name]
+    return tuple(Variable(module, (name,)) for name in names)
+
+
+def _registers_own_class(site: Site) -> bool:
+    """Return whether a call registers the program's class with an abstract one. ``Definitions`` repeats that."""
+    if _resolve(site.target) is not abc.ABCMeta.register:
+        return False
+    places = (one.use.locate(get_namespace(site.module)) for one in site.use.arguments if one.use is not None)
+    return all(is_own(str(getattr(resolve(place), "__module__", MAIN))) for place in places)
+
+
+def _list_shared(sites: list[Site]) -> Iterator[Site]:
+    """Yield those changes of the program's globals whose object is also a global of a library."""
+    values = [get_namespace(site.target.module).get(site.target.path[0]) for site in sites]
+    holders: dict[int, list[Variable]] = {id(one): [] for one in values if not _is_unshared(one)}
+    for module in list(sys.modules) if holders else ():
+        for name, value in dict(get_namespace(module)).items():
+            if id(value) in holders and not is_own(module) and module != "__mp_main__":
+                holders[id(value)].append(Variable(module, (name,)))
+    for site, value in zip(sites, values, strict=True):
+        found = holders.get(id(value))
+        if found and all(map(_is_library, found)):
+            first = min(found, key=lambda one: len(one.module))
+            target = first._replace(path=(*first.path, *site.target.path[1:]))
+            yield site._replace(target=target, variables=(_normalize(target),))
+
+
+def _is_unshared(value: object) -> bool:
+    """Return whether a value cannot be changed, or else belongs to the program wherever it is held."""
+    kind = value if is_definition(value) else type(value)
+    return type(value) in (*SCALAR_TYPES, bytes, tuple) or is_own(str(getattr(kind, "__module__", None)))
 
 
 def _is_library(variable: Variable) -> bool:
@@ -112,10 +177,8 @@ def _is_library(variable: Variable) -> bool:
 
 def _resolve(variable: Variable) -> object:
     """Return a variable's value, or None. A property is not evaluated."""
-    value = get_namespace(variable.module).get(variable.path[0])
-    for name in variable.path[1:]:
-        value = inspect.getattr_static(value, name, None)
-    return value.__func__ if type(value) in (classmethod, staticmethod, MethodType) else value  # type: ignore[union-attr]
+    value = resolve((variable.module, variable.path))
+    return value.__func__ if type(value) in (classmethod, staticmethod, MethodType) else value
 
 
 def _normalize(variable: Variable) -> Variable:

@@ -24,6 +24,8 @@ Description = tuple[str, bytes, bytes | None, "dict[Any, Description] | None"]
 
 #: It tells an answer from the random bytes that stand for a process that has failed.
 HEADER: Final = b"variables:"
+#: The type of a variable whose object does not exist yet.
+NO_OWNER: Final = ""
 _MAX_PICKLE_BYTES: Final = 1_000_000
 _MAX_ITEMS: Final = 10_000
 _MAX_DEPTH: Final = 4
@@ -33,12 +35,16 @@ _PROTOCOL: Final = 3
 
 def describe_variables(addresses: Sequence[Address]) -> bytes:
     """Return ``HEADER``, and a pickle with the description of each variable that exists."""
-    found = {}
+    found: dict[Address, Description] = {}
     for address in addresses:
         module, path, is_getter = address
         with contextlib.suppress(Exception):  # a library's property may raise anything
-            value: Any = functools.reduce(getattr, path, sys.modules[module])
-            found[address] = _describe(value() if is_getter else value, _MAX_DEPTH)
+            owner = functools.reduce(lambda one, name: getattr(one, name, None), path[:-1], sys.modules[module])
+            if owner is None:
+                found[address] = NO_OWNER, b"", None, None
+            else:
+                value = getattr(owner, path[-1])
+                found[address] = _describe(value() if is_getter else value, _MAX_DEPTH)
     return HEADER + pickle.dumps(found)
 
 

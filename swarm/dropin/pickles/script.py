@@ -18,7 +18,8 @@ __all__: list[str] = []
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")
 CHANGING_METHODS: Final = frozenset(
-    {"add", "append", "clear", "extend", "insert", "pop", "read", "remove", "setdefault", "sort", "update"}
+    {"add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "pop", "popitem", "popleft"}
+    | {"read", "remove", "reverse", "setdefault", "sort", "update"}
 )
 
 

@@ -12,23 +12,28 @@ import contextlib
 import dis
 import enum
 import functools
+import gc
 import importlib.util
+import inspect
 import io
 import os
 import re
 import sys
 import threading
 import traceback
+import typing
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from multiprocessing.pool import Pool
 from pathlib import Path
-from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import CodeType, FrameType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding import library_options
+from swarm.dropin.encoding.definitions import is_dispatcher, is_named_type
 from swarm.dropin.encoding.pickling import (
     MAIN,
+    DescribingPickler,
     Pickled,
     Pickler,
     digest_inherited,
@@ -56,6 +61,9 @@ _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
 _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
 #: Beyond this, the pickle of a class or a function has data rather than code.
 _MAX_DEFINITION_BYTES: Final = 1_000_000
+#: With these, code can evaluate the annotations that are strings.
+_ANNOTATION_READERS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter", "model_rebuild"})
+_MAX_REFERENTS: Final = 100_000
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
 _SCRIPT: Final = "the top level of the script"
 
@@ -97,6 +105,7 @@ class State:
         digests: Those of them that ``digest_globals`` has digested, if that was possible.
         stored: Those that the code assigns to.
         called: The functions of the calls, in order. A class stands for its instances.
+        redefined: The globals that cannot be pickled, and would get second copies of classes that processes have.
         line: The line of the main module that was running.
     """
 
@@ -117,6 +126,7 @@ class State:
         self.digests: Final[dict[Global, bytes | None]] = {}
         self.stored: Final[set[Global]] = set()
         self.called: Final[dict[object, object]] = {}
+        self.redefined: Final[list[str]] = []
         self.line: Final[int] = _find_main_line() if origin is None else origin.line
         self._check: Final = check or (lambda _data, _subject: None)
         self._is_checked: Final = check is not None
@@ -139,10 +149,12 @@ class State:
         #: The modules whose attributes the code may read, and their submodules that it has been found to use.
         self._referenced: Final[set[str]] = set()
         self._submodules: Final[set[str]] = set()
+        #: The names in the quoted annotations of the main module's definitions.
+        self._quoted: Final[set[str]] = set()
         self._is_complete = True
         #: The globals of the main module that a process gets by running its statements.
         self._unpicklable: Final[dict[str, object]] = {}
-        #: The classes that those statements define.
+        #: The names that those statements bind.
         self._defined: Final[set[str]] = set()
         self._pickler: Final = Pickler(self._unpicklable)
 
@@ -162,6 +174,10 @@ class State:
     def list_scanned(self) -> list[FunctionType]:
         """Return the imported functions that calls can reach."""
         return [value for value in self._scanned.values() if type(value) is FunctionType]
+
+    def list_classes(self) -> list[type]:
+        """Return the classes that calls can reach."""
+        return [value for value in self._scanned.values() if issubclass(type(value), type)]  # type: ignore[misc]
 
     def find_global(self, value: object) -> Global | None:
         """Return a global that is bound to a container, or to an instance of one of the program's classes."""
@@ -223,6 +239,7 @@ class State:
             raise NeedsThisMachine(SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
+        self._find_redefined(failures, values)
         attributes = list(self._adopt_classes(values))
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
@@ -285,7 +302,7 @@ class State:
         if any(base.__name__ == "CDLL" for base in type(value).__mro__):  # its pickle cannot be loaded
             return False
         try:
-            data = Pickler(self._list_known(key), self._inspect).dumps(value)
+            data = DescribingPickler(self._list_known(key), self._inspect).dumps(value)
         except NeedsThisMachine as exc:
             raise NeedsThisMachine(f"{exc} ({key})") from None
         except ConfigurationError:  # it has a secret
@@ -312,14 +329,25 @@ class State:
         for key, value in failures.items():
             yield self.pickle_step(layers.check_global, *key, type(value).__qualname__)
 
+    def _find_redefined(self, failures: Mapping[Global, object], new: Container[Global]) -> None:
+        earlier = {id(value) for key, value in self.values.items() if key not in new and self._is_defined(key, value)}
+        for key, value in failures.items():
+            if earlier and key.module == MAIN and _refers_to(value, earlier):
+                self.redefined.append(key.name)
+
+    def _is_defined(self, key: Global, value: object) -> bool:
+        """Return whether running the script defines a class again."""
+        if key.module != MAIN or key.name not in self._defined or not issubclass(type(value), type):
+            return False
+        return find_main_name(value, self._namespaces[MAIN]) == key.name
+
     def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[object, tuple[object, ...]]]:
         """Send by name the classes that running the script has defined, and yield the steps that set their attributes.
 
         A global that cannot be pickled may refer to such a class, so a copy would be a second one.
         """
         for key, value in values.items():
-            is_defined = key.module == MAIN and key.name in self._defined and issubclass(type(value), type)
-            if is_defined and find_main_name(value, self._namespaces[MAIN]) == key.name:
+            if self._is_defined(key, value):
                 self._unpicklable[key.name] = value
                 for name, member in _list_attributes(value):
                     if name:
@@ -337,7 +365,7 @@ class State:
         stored = list_bound(code)
         if missing := names - (stored - guarded):
             raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
-        self._defined.update({one.name for one in statements if isinstance(one, ast.ClassDef)} - guarded)
+        self._defined.update(stored - guarded)
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
         self.names.update(code.co_names)
         source = ast.unparse(ast.Module(statements, []))
@@ -348,7 +376,7 @@ class State:
     def _inspect(self, value: Any) -> None:
         check_portable(value)
         is_module = issubclass(type(value), ModuleType)
-        if not (is_module or is_definition(value)):
+        if not (is_module or is_definition(value) or is_named_type(value)):
             self._add_module(type(value).__module__)
             return
         earlier = self.measure(), len(self._scanned)
@@ -358,7 +386,8 @@ class State:
             self._add_module(getattr(value, "__module__", None))
             if name := find_main_name(value, self._namespaces[MAIN]):
                 self.add_global(MAIN, name.partition(".")[0])
-            self._scan(value)
+            if is_definition(value):
+                self._scan(value)
         if (self.measure(), len(self._scanned)) != earlier:
             self._found.append(value)
 
@@ -393,7 +422,8 @@ class State:
 
     def _scan(self, value: Any) -> None:
         """Find the globals that a function or class of the program uses."""
-        identity = value.__code__ if type(value) is FunctionType and value.__module__ == MAIN else value
+        is_copied = type(value) is FunctionType and value.__module__ == MAIN and not is_dispatcher(value)
+        identity = value.__code__ if is_copied else value
         if id(identity) in self._scanned:
             return
         self._scanned[id(identity)] = identity
@@ -402,8 +432,11 @@ class State:
             if module == MAIN and self._is_checked:  # reading the source is slow
                 self._check(describe_function(value), f"the global {value.__qualname__.partition('.')[0]}")
         module = getattr(value, "__module__", None)
-        if module == MAIN and isinstance(value, type):
-            _check_class_hooks(value)
+        if module == MAIN:
+            self._quoted.update(_list_quoted(value))
+            self._is_complete = False
+            if isinstance(value, type):
+                _check_class_hooks(value)
         if module != MAIN and isinstance(module, str) and is_own(module):  # it is pickled by name
             self._scan_members(value, module)
 
@@ -440,15 +473,21 @@ class State:
                 texts.append(repr(constant))
         self.words.update(list_words(" ".join(texts)))
 
+    def _add_subclasses(self) -> None:
+        for kind in self.list_classes():
+            subclasses: list[type] = type.__subclasses__(kind) if is_own(kind.__module__) else []
+            for subclass in subclasses:
+                self._add_module(subclass.__module__)
+                self.add_global(subclass.__module__, subclass.__name__)
+
     def _follow_attributes(self) -> Iterator[str]:
         """Add the attributes of own modules that the code names, and yield new submodules, such as ``scipy.stats``."""
         self._is_complete = True
         if "__subclasses__" in self.names:
-            for kind in [value for value in self._scanned.values() if isinstance(value, type)]:
-                subclasses: list[type] = type.__subclasses__(kind) if is_own(kind.__module__) else []
-                for subclass in subclasses:
-                    self._add_module(subclass.__module__)
-                    self.add_global(subclass.__module__, subclass.__name__)
+            self._add_subclasses()
+        if not _ANNOTATION_READERS.isdisjoint(self.names):
+            for name in sorted(self._quoted):
+                self.add_global(MAIN, name)
         for module in sorted(self._referenced & sys.modules.keys()):
             for name in sorted(self.names & vars(sys.modules[module]).keys()):
                 submodule = f"{module}.{name}"
@@ -530,12 +569,44 @@ def _check_class_hooks(kind: type) -> None:
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
 
 
+def _list_quoted(definition: object) -> Iterator[str]:
+    """Yield the names in the strings of a definition's annotations."""
+    pending: list[Any] = []
+    with contextlib.suppress(Exception):  # they may be evaluated lazily
+        pending += inspect.get_annotations(definition).values()  # type: ignore[arg-type]
+    for annotation in pending:
+        if type(annotation) is str:
+            yield from re.findall(r"\w+", annotation)
+        elif type(annotation) is typing.ForwardRef:
+            pending.append(annotation.__forward_arg__)
+        else:
+            pending += annotation if type(annotation) is list else typing.get_args(annotation)
+
+
+def _refers_to(value: object, classes: Container[int]) -> bool:
+    """Return whether a value holds one of some classes, or an instance of one. They are given by their IDs."""
+    pending = [value]
+    visited = set()
+    for one in pending:
+        if id(one) in classes:
+            return True
+        if id(one) not in visited and len(pending) < _MAX_REFERENTS:
+            visited.add(id(one))
+            if type(one) is FunctionType:
+                pending += (one.__closure__, one.__defaults__, one.__kwdefaults__)
+            elif issubclass(type(one), type):
+                pending += one.__bases__  # type: ignore[attr-defined]
+            elif not issubclass(type(one), ModuleType | FrameType):
+                pending += gc.get_referents(one)
+    return False
+
+
 def describe_global(key: Global, value: object) -> str:
     return f"the global {key}" if _is_data(value) else f"the code of {key}"
 
 
 def _is_data(value: object) -> bool:
-    return not (is_definition(value) or issubclass(type(value), ModuleType))
+    return not (is_definition(value) or is_named_type(value) or issubclass(type(value), ModuleType))
 
 
 def _list_members(owner: Any) -> Iterator[tuple[str, object]]:
@@ -556,7 +627,7 @@ def _list_attributes(owner: Any) -> Iterator[tuple[str, object]]:
             yield name, member
         elif hasattr(type(member), "__get__"):
             yield from (("", getattr(member, part, member)) for part in ("__func__", "fget", "fset", "func"))
-        elif not name.startswith(("__", "_abc_", "_field")) and not isinstance(owner, enum.EnumType):
+        elif not name.startswith(("__", "_abc_", "_field", "_clear_cache")) and not isinstance(owner, enum.EnumType):
             yield name, member
 
 

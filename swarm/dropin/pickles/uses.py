@@ -8,7 +8,7 @@ import enum
 import functools
 import linecache
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -19,6 +19,9 @@ __all__: list[str] = []
 
 #: The file name of a program that follows ``-c``.
 COMMAND: Final = "<string>"
+#: The source of a value that is written out.
+LITERAL: Final = ""
+_REMOVING_METHODS: Final = ("discard", "pop", "remove")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
 
@@ -31,21 +34,43 @@ class Action(enum.Enum):
     CHANGE = enum.auto()
 
 
+class Argument(NamedTuple):
+    """An argument of a call.
+
+    Attributes:
+        key: Its position or its keyword.
+        use: Its dotted name, if it is only that.
+        sources: The names in it.
+    """
+
+    key: int | str
+    use: Use | None
+    sources: frozenset[str]
+
+
 class Use(NamedTuple):
     """An occurrence of a dotted name.
 
     Attributes:
-        is_imported: The path starts with a module's name, instead of with a global.
         function: The outermost function or class around it, or "" at the top level.
+        is_imported: The path starts with a module's name, instead of with a global.
+        is_local: It starts with a local name.
         argument_count: The number of positional arguments of a call whose result is discarded, or else None.
+        sources: The names in the value that is stored.
+        is_statement: It is a decorator, or a call whose result is discarded or returned.
     """
 
     path: tuple[str, ...]
     action: Action
-    is_imported: bool
     line: int
     function: str
-    argument_count: int | None
+    is_imported: bool = False
+    is_local: bool = False
+    argument_count: int | None = None
+    arguments: tuple[Argument, ...] = ()
+    sources: frozenset[str] = frozenset()
+    is_statement: bool = False
+    is_decorator: bool = False
 
     def locate(self, namespace: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
         """Return the last loaded module on the path, and the attributes that follow it."""
@@ -70,29 +95,116 @@ def list_file_uses(file: str) -> list[Use]:
     """Return a file's assignments and outermost calls. A project may be large, so expressions are not searched."""
     statements = list(_walk_statements(_parse(file), ""))
     imports = _list_imports(statement for statement, _ in statements)
-    uses = (
-        _describe(node, statement, imports, function)
-        for statement, function in statements
-        for child in ast.iter_child_nodes(statement)
-        for node in (child.elts if isinstance(child, ast.Tuple) else (child,))
-    )
-    return [use for use in uses if use is not None and use.action is not Action.READ]
+    uses = []
+    readers: dict[str, _Reader] = {}
+    for statement, function in statements:
+        reader = readers.setdefault(function, _Reader(imports, function))
+        for child in ast.iter_child_nodes(statement):
+            for node in child.elts if isinstance(child, ast.Tuple) else (child,):
+                use = reader.describe(node, statement)
+                if use is not None and use.action is not Action.READ:
+                    uses += (use, *reader.expand_alias(use, readers[""]))
+        reader.add_alias(statement)
+    return uses
+
+
+def list_function_uses(code: CodeType) -> list[Use]:
+    """Return a function's uses of globals and of modules. There are none if its source is missing."""
+    return [use for use in list_all_uses(code) if not use.is_local]
 
 
 @functools.lru_cache(maxsize=1000)
-def list_function_uses(code: CodeType) -> list[Use]:
-    """Return a function's uses of globals and of modules. There are none if its source is missing."""
-    local = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
+def list_all_uses(code: CodeType) -> list[Use]:
+    """Return a function's uses, including those of its parameters and other local names."""
     uses: list[Use] = []
     for node in _index_functions(code.co_filename).get(code.co_firstlineno, ()):
-        imports = _list_imports(ast.walk(node))
-        declared = {name for one in ast.walk(node) if isinstance(one, ast.Global) for name in one.names}
-        body = node.body if isinstance(node.body, list) else [node.body]
-        for use in filter(None, (_describe(one, node, imports, "") for part in body for one in ast.walk(part))):
-            is_local = use.path[0] in local or (use.action is Action.ASSIGN and len(use.path) == 1)
-            if use.is_imported or use.path[0] in declared or not is_local:
-                uses.append(use)
+        nodes = list(ast.walk(node))
+        declared = {name for one in nodes if isinstance(one, ast.Global) for name in one.names}
+        reader = _Reader(_list_imports(nodes), "", _list_locals(code) - declared)
+        pending = [(part, node) for part in (node.body if isinstance(node.body, list) else [node.body])]
+        for child, parent in pending:
+            pending += ((one, child) for one in ast.iter_child_nodes(child))
+            reader.add_alias(child)
+            if use := reader.describe(child, parent):
+                uses += (use, *reader.expand_alias(use, reader))
     return uses
+
+
+def _list_locals(code: CodeType) -> set[str]:
+    """Return the local names of a function, and those of the functions within it."""
+    inner = (_list_locals(one) for one in code.co_consts if isinstance(one, CodeType))
+    return {*code.co_varnames, *code.co_cellvars, *code.co_freevars}.union(*inner)
+
+
+class _Reader:
+    """The describer of the uses in one scope.
+
+    Args:
+        imports: The path for which each imported name stands.
+        function: See ``Use``.
+        local: The names that are not globals.
+    """
+
+    def __init__(self, imports: Mapping[str, tuple[str, ...]], function: str, local: Container[str] = ()) -> None:
+        self._imports: Final = imports
+        self._function: Final = function
+        self._local: Final = local
+        self._aliases: Final[dict[str, Use]] = {}
+
+    def describe(self, node: ast.AST, parent: ast.AST) -> Use | None:
+        if not isinstance(node, ast.Name | ast.Attribute | ast.Subscript | ast.Call):
+            return None
+        path, action = _classify(node)
+        if not path:
+            return None
+        use = self._start_use(path, action, node.lineno)
+        is_decorator = node in getattr(parent, "decorator_list", ())
+        if not isinstance(node, ast.Call):
+            if is_decorator:
+                arguments = (Argument(0, None, frozenset()),)
+                return use._replace(action=Action.CALL, arguments=arguments, is_statement=True, is_decorator=True)
+            return use if action is Action.READ else use._replace(sources=_list_sources(getattr(parent, "value", None)))
+        values = [*enumerate(node.args), *((one.arg or "", one.value) for one in node.keywords)]
+        arguments = tuple(Argument(key, self._name(value), _list_sources(value)) for key, value in values)
+        is_removal = getattr(node.func, "attr", None) in _REMOVING_METHODS
+        return use._replace(
+            argument_count=len(node.args) if isinstance(parent, ast.Expr) else None,
+            arguments=arguments,
+            sources=frozenset().union(*(one.sources for one in arguments if not is_removal)),
+            is_statement=is_decorator or isinstance(parent, ast.Expr | ast.Return),
+            is_decorator=is_decorator,
+        )
+
+    def add_alias(self, statement: ast.AST) -> None:
+        """Note a statement such as ``options = library.options``, or one that ends the effect of that."""
+        match statement:
+            case ast.Assign([ast.Name(name)], value):
+                original = self._name(value)
+                if original is None:
+                    self._aliases.pop(name, None)
+                else:
+                    self._aliases[name] = next(self._expand(original, self), original)
+
+    def expand_alias(self, use: Use, outer: _Reader) -> Iterator[Use]:
+        """Yield a change or a call again, under the name for which its first name is an alias."""
+        if use.action is not Action.READ and (use.action is not Action.ASSIGN or len(use.path) > 1):
+            yield from self._expand(use, outer)
+
+    def _expand(self, use: Use, outer: _Reader) -> Iterator[Use]:
+        original = self._aliases.get(use.path[0]) or outer._aliases.get(use.path[0])
+        if original is not None and not use.is_imported:
+            path = (*original.path, *use.path[1:])
+            yield use._replace(path=path, is_imported=original.is_imported, is_local=original.is_local)
+
+    def _name(self, node: ast.expr) -> Use | None:
+        """Return the use of an expression that is only a dotted name."""
+        path, has_item = _read_path(node)
+        return self._start_use(path, Action.READ, node.lineno) if path and not has_item else None
+
+    def _start_use(self, path: tuple[str, ...], action: Action, line: int) -> Use:
+        if path[0] in self._imports and (len(path) > 1 or action is not Action.ASSIGN):
+            return Use((*self._imports[path[0]], *path[1:]), action, line, self._function, is_imported=True)
+        return Use(path, action, line, self._function, is_local=path[0] in self._local)
 
 
 def _parse(file: str) -> ast.Module:
@@ -142,19 +254,10 @@ def _walk_statements(parent: ast.AST, function: str) -> Iterator[tuple[ast.AST, 
             yield from _walk_statements(node, function or (getattr(node, "name", "") if is_definition else ""))
 
 
-def _describe(node: ast.AST, parent: ast.AST, imports: Mapping[str, tuple[str, ...]], function: str) -> Use | None:
-    if not isinstance(node, ast.Name | ast.Attribute | ast.Subscript | ast.Call):
-        return None
-    path, action = _classify(node)
-    if not path:
-        return None
-    is_imported = path[0] in imports and (len(path) > 1 or action is not Action.ASSIGN)
-    if is_imported:
-        path = (*imports[path[0]], *path[1:])
-    count = None
-    if isinstance(node, ast.Call) and isinstance(parent, ast.Expr):
-        count = len(node.args)
-    return Use(path, action, is_imported, node.lineno, function, count)
+def _list_sources(value: ast.AST | None) -> frozenset[str]:
+    if isinstance(value, ast.Constant):
+        return frozenset({LITERAL})
+    return frozenset(one.id for one in (ast.walk(value) if value else ()) if isinstance(one, ast.Name))
 
 
 def _classify(node: ast.Name | ast.Attribute | ast.Subscript | ast.Call) -> tuple[tuple[str, ...], Action]:

@@ -39,6 +39,36 @@ def use_theme():
 
 def _apply(options):
     OPTIONS.update(options)
+
+class Registry:
+    def __init__(self):
+        self.entries = {}
+    def put(self, name, entry):
+        self.entries[name] = entry
+units = Registry()
+late = None
+windows = {}
+ALIASED, RETURNED, MODES = {}, {}, {"quiet": False}
+
+def hush():
+    quiet(True)
+
+def quiet(is_on):
+    MODES["quiet"] = is_on
+
+def add_late(name):
+    global late
+    late = Registry()
+    late.put(name, name)
+
+def get_table():
+    return RETURNED
+
+def open_window():
+    windows[len(windows)] = threading.Lock()
+
+def close_window(number):
+    windows.pop(number, None)
 """
 SETTINGS = """
 import csv, json, sys, threading
@@ -55,6 +85,8 @@ def configure():
     import lib as local
     local.LIMIT = 2
     local.UNCHANGED = 1
+    options = lib.ALIASED
+    options["x"] = 1
 
 configure()
 lib.load("data")
@@ -68,8 +100,15 @@ lib.account = "ann:s3cr3t!pass"
 lib.connection = "host=db password=Summer2024"
 lib.headers["X-Lab"] = "opensesame"
 lib.lock = threading.Lock()
+lib.hush()
+lib.units.put("mile", 1609)
+lib.add_late("name")
+table = lib.get_table()
+table["y"] = 2
+lib.open_window()
+lib.close_window(1)
 
-variables = [variable for site in list_sites(set()) for variable in site.variables]
+variables = [variable for site in list_sites(set(), lambda _: True) for variable in site.variables]
 found = {}
 for change in find_changes(variables, lambda function: function()):
     name = " ".join([str(change.variable), *change.keys])
@@ -96,11 +135,27 @@ def indirect():
     TABLE["key"] = next(NUMBERS)
 def draw():
     return random.gauss(model)
+class Config:
+    def load(self):
+        self.apply(5)
+    def apply(self, rate):
+        self.rate = rate
+    def read_rate(self):
+        return self.rate
+LOADED, KEPT = Config(), Config()
+def reset(values, copied):
+    copied = dict(copied)
+    copied.clear()
+    values.clear()
+def passing():
+    LOADED.load()
+    reset(copied=TABLE, values=SEEN)
+    return KEPT.read_rate()
 
 def describe(function):
     effects = Effects(function)
     return [sorted(map(str, names)) for names in (effects.read, effects.assigned, effects.changed, effects.draws)]
-print(json.dumps({function.__name__: describe(function) for function in (pure, indirect, draw)}))
+print(json.dumps({function.__name__: describe(function) for function in (pure, indirect, draw, passing)}))
 """
 
 
@@ -115,16 +170,21 @@ def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_p
     write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": SETTINGS})
     assert run(tmp_path, "main.py") == {
         "csv.field_size_limit()": True,
+        "lib.ALIASED x": True,
         "lib.LIMIT": True,
+        "lib.MODES quiet": True,
         "lib.OPTIONS nested depth": True,
         "lib.OPTIONS style": True,
         "lib.PATHS": True,
+        "lib.RETURNED y": True,
         "lib._level": True,
         "lib.account": "secret",
         "lib.api_key": "secret",
         "lib.connection": "secret",
         "lib.headers X-Lab": "secret",
+        "lib.late.entries": False,
         "lib.lock": False,
+        "lib.units.entries mile": True,
     }
 
 
@@ -135,4 +195,5 @@ def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, argu
         "pure": [["LAZY", "TABLE"], [], [], []],
         "indirect": [["TABLE"], ["model"], ["NUMBERS", "TABLE"], []],
         "draw": [["model"], [], [], ["random"]],
+        "passing": [["KEPT", "LOADED", "SEEN", "TABLE"], [], ["LOADED", "SEEN"], []],
     }

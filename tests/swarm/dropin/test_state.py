@@ -188,6 +188,36 @@ pool.run()
     assert run_program(tmp_path, program) == ["<class '__main__.Outer.Inner'>"]
 
 
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="it needs the type statement")
+def test_type_aliases_keep_their_names_and_values(tmp_path):
+    program = """
+import sender
+type Tree = list[Tree] | int
+type Pair[T] = tuple[T, T]
+type Unknown = OnlyForTypeCheckers
+def show[**P](tree: Tree = 0, pair: Pair[int] = (), other: Unknown = None):
+    print(Tree.__module__, Tree.__value__, Pair[int], show.__annotations__["tree"] is Tree)
+pool = sender.Sender()
+pool.add(show)
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["__main__ list[Tree] | int Pair[int] True"]
+
+
+def test_classes_that_running_the_script_would_duplicate_are_found(tmp_path):
+    program = """
+import enum, sender, struct
+Kind = enum.Enum("Kind", "A")
+PLAIN = struct.Struct("<i")
+FORMATS = {Kind.A: PLAIN}
+pool = sender.Sender()
+pool.add(lambda: Kind.A)
+pool.add(lambda: (PLAIN, FORMATS))
+print(pool.state.redefined)
+"""
+    assert run_program(tmp_path, program) == ["['FORMATS']"]
+
+
 def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named():
     assert "PAGER" not in list_variables([], {"PAGER": "another"})
     assert "PAGER" in list_variables(["PAGER"], {"PAGER": "another"})

@@ -19,6 +19,11 @@ def scale(x, params):
     return x * params["k"]
 
 
+@functools.cache
+def shift(x, offset=0):
+    return x + offset
+
+
 def check(x):
     assert x < 0
     return x * (10 if __debug__ else 1)

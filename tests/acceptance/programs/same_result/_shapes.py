@@ -1,0 +1,11 @@
+import abc
+import functools
+
+
+class Shape(abc.ABC):  # noqa: B024
+    pass
+
+
+@functools.singledispatch
+def describe(_value):
+    return "unknown"

@@ -1,0 +1,80 @@
+"""Each pool depends on something that workers cannot have."""
+
+import csv
+import enum
+import inspect
+import mimetypes
+import multiprocessing
+from multiprocessing.reduction import ForkingPickler
+
+import numpy as np
+from _pace import ITEMS, pause
+
+
+class Code(bytes, enum.Enum):
+    def __new__(cls, number):
+        member = bytes.__new__(cls, [number])
+        member._value_ = number
+        return member
+
+    START = 2
+
+
+class Reading:
+    def __init__(self, source="the program"):
+        self.source = source
+
+
+def guess_type(_):
+    pause()
+    return mimetypes.guess_type("run.lab")
+
+
+def split(_):
+    pause()
+    return tuple(*csv.reader(["a|b"], "pipes"))
+
+
+def encode(_):
+    pause()
+    return Code.START.hex()
+
+
+def fill(x):
+    pause()
+    ROW[:] = x
+    return int(TABLE.sum())
+
+
+def measure(_):
+    pause()
+    return len(inspect.getsource(measure))
+
+
+def read_source(reading):
+    pause()
+    return reading.source
+
+
+def reset(state):
+    state.append(0)
+    return len(state)
+
+
+def count(_):
+    return reset(STATE)
+
+
+STATE = []
+TABLE = np.zeros((2, 2))
+ROW = TABLE[0]
+mimetypes.add_type("text/x-lab", ".lab")
+csv.register_dialect("pipes", delimiter="|")
+ForkingPickler.register(Reading, lambda _: (Reading, ("the reducer",)))
+for function in (guess_type, split, encode, fill, measure):
+    with multiprocessing.Pool(2) as pool:
+        print(set(pool.map(function, ITEMS)))
+with multiprocessing.Pool(2) as pool:
+    print(set(pool.map(read_source, [Reading() for _ in ITEMS])))
+with multiprocessing.Pool(1) as pool:
+    print([pool.apply(count, (item,)) for item in ITEMS])
