@@ -86,7 +86,8 @@ def read_functions() -> dict[str, Any]:
         numpy = sys.modules["numpy"]
         printing = numpy.get_printoptions()
         found["numpy"] = {name: printing[name] for name in ("formatter", "override_repr") if printing.get(name)}
-        if handled := {name: action for name, action in numpy.geterr().items() if action in _HANDLED}:
+        if numpy.geterrcall() is not None:
+            handled = {name: action for name, action in numpy.geterr().items() if action in _HANDLED}
             found["numpy"]["errors"] = handled, numpy.geterrcall()
     with contextlib.suppress(AttributeError, KeyError):
         changed = _list_changed(sys.modules["pandas"])
@@ -102,7 +103,7 @@ def list_function_steps(library: str, options: Mapping[str, Any]) -> Iterator[tu
     printing = dict(options)
     errors, handler = printing.pop("errors", ({}, None))
     yield apply_options, (library, (errors, printing))
-    if errors:
+    if handler is not None:
         yield sys.modules["numpy"].seterrcall, (handler,)
 
 

@@ -350,7 +350,8 @@ def is_definition(value: object) -> bool:
 def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
     """Return the qualified name of a function, class or named type, if that leads to it from the main module."""
     if definitions.is_named_type(value):
-        return value.__name__ if value.__module__ == MAIN and namespace.get(value.__name__) is value else None
+        own: str = value.__name__
+        return own if value.__module__ == MAIN and namespace.get(own) is value else None
     if not is_definition(value) or getattr(value, "__module__", None) != MAIN:
         return None
     first, *others = value.__qualname__.split(".")

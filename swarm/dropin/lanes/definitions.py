@@ -76,7 +76,7 @@ class Definitions:
 
 def _list_abstract_classes() -> list[type]:
     classes = [object]
-    visited = set()
+    visited: set[int] = set()
     for kind in classes:
         new = [one for one in type.__subclasses__(kind) if id(one) not in visited]
         visited.update(map(id, new))

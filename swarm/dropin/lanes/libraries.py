@@ -43,7 +43,9 @@ class Libraries:
         sites = [site for site in all_sites if self._is_inherited(site, project)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project)
         changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
-        self._report_unseen([site for site in sites if site.target.module in used], state)
+        for site in sites:
+            if site.target.module in used:
+                self._report_unseen(site, state)
         uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
         return _build_layer([change for change in changes if self._may_send(change, uncertain)], state)
 
@@ -83,18 +85,21 @@ class Libraries:
             return True
         return False
 
-    def _report_unseen(self, sites: Sequence[Site], state: State) -> None:
-        """Report the setters and registrations that the script has certainly called, and whose effect was not found."""
-        for site in sites:
-            has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
-            is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
-            if not has_run or is_seen or site.target.path[-1] in state.names:
-                continue
-            if site.is_registration:
-                self._refuse(f"a registration that cannot be sent ({site.target})")
-            elif site.is_setter:
-                notice = f"Results may differ: workers lack the effect of {site.target}()."
-                NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
+    def _report_unseen(self, site: Site, state: State) -> None:
+        """Report a setter or a registration that the script has certainly called, and whose effect was not found.
+
+        If a library has got the program's own code, the variables that were found show only a part of the effect.
+        """
+        if site.target.path[-1] in state.names:  # calls repeat it
+            return
+        has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
+        is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
+        is_missing = has_run and not is_seen
+        if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
+            self._refuse(f"a registration that cannot be sent ({site.target})")
+        elif site.is_setter and is_missing:
+            notice = f"Results may differ: workers lack the effect of {site.target}()."
+            NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:

@@ -29,7 +29,7 @@ __all__: list[str] = []
 _EXCLUDED: Final = re.compile(
     r"(_?(asyncio|atexit|builtins|concurrent|decimal|faulthandler|gc|importlib|IPython|joblib|logging|multiprocessing"
     r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)|mpmath\.mp"
-    r"|numpy\.(random|set_printoptions|seterr)|pandas\.(options|set_option)|sklearn\.set_config)\b"
+    r"|numpy\.(random|set_printoptions|seterr|seterrcall)|pandas\.(options|set_option)|sklearn\.set_config)\b"
 )
 #: A function with such a name is called only in order to change a setting.
 _SETTER: Final = re.compile(r"(?i:set(?!up|diff|default$)|enable|disable)|use(_|$)")
@@ -76,6 +76,12 @@ class Site(NamedTuple):
     is_setter: bool = False
     is_registration: bool = False
 
+    def passes_own_code(self) -> bool:
+        """Return whether it decorates one of the program's definitions, or has one as an argument."""
+        namespace = get_namespace(self.module)
+        values = (resolve(one.use.locate(namespace)) for one in self.use.arguments if one.use is not None)
+        return self.use.is_decorator or any(is_definition(one) and is_own(str(one.__module__)) for one in values)
+
 
 def list_sites(modules: set[str], is_used: Callable[[str], bool]) -> Iterator[Site]:
     """Yield the sites in the main module, and in some others of the program.
@@ -111,20 +117,24 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
     use = site.use
     target = site.target
     name = target.path[-1]
-    has_setter_name = bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
-    if not (_is_library(target) and (has_setter_name or (use.is_statement and is_used(target.module)))):
+    if not (_is_library(target) and (_has_setter_name(name) or (use.is_statement and is_used(target.module)))):
         return
     function = _resolve(target)
-    if _EXCLUDED.match(str(getattr(function, "__module__", None))) or _registers_own_class(site):
+    is_repeated = function is abc.ABCMeta.register and site.passes_own_code()  # ``Definitions`` does that
+    if is_repeated or _EXCLUDED.match(str(getattr(function, "__module__", None))):
         return
     variables = tuple(_list_stored(site)) if is_used(target.module) else ()
     is_registration = name.startswith("register") and bool(use.arguments)
-    if has_setter_name or name.startswith("register"):
+    if is_registration or _has_setter_name(name):
         variables += _list_set_variables(function) or _find_getter(target, use)
     if is_registration:
         variables += _list_registries(function)
     is_setter = use.argument_count is not None and _SETTER.match(name) is not None
     yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration)
+
+
+def _has_setter_name(name: str) -> bool:
+    return bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
 
 
 def _list_stored(site: Site) -> Iterator[Variable]:
@@ -139,14 +149,6 @@ def _list_registries(function: object) -> tuple[Variable, ...]:
     module = function.__module__ if type(function) is BuiltinFunctionType else ""
     names = [name for name, value in get_namespace(module).items() if type(value) is dict and "__" not in name]
     return tuple(Variable(module, (name,)) for name in names)
-
-
-def _registers_own_class(site: Site) -> bool:
-    """Return whether a call registers the program's class with an abstract one. ``Definitions`` repeats that."""
-    if _resolve(site.target) is not abc.ABCMeta.register:
-        return False
-    places = (one.use.locate(get_namespace(site.module)) for one in site.use.arguments if one.use is not None)
-    return all(is_own(str(getattr(resolve(place), "__module__", MAIN))) for place in places)
 
 
 def _list_shared(sites: list[Site]) -> Iterator[Site]:

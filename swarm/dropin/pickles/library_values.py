@@ -6,7 +6,6 @@ That interpreter runs this file as its script, so it imports only the standard l
 from __future__ import annotations
 
 import contextlib
-import functools
 import hashlib
 import importlib
 import io
@@ -39,7 +38,9 @@ def describe_variables(addresses: Sequence[Address]) -> bytes:
     for address in addresses:
         module, path, is_getter = address
         with contextlib.suppress(Exception):  # a library's property may raise anything
-            owner = functools.reduce(lambda one, name: getattr(one, name, None), path[:-1], sys.modules[module])
+            owner: object = sys.modules[module]
+            for name in path[:-1]:
+                owner = getattr(owner, name, None)
             if owner is None:
                 found[address] = NO_OWNER, b"", None, None
             else:

@@ -95,7 +95,7 @@ def list_file_uses(file: str) -> list[Use]:
     """Return a file's assignments and outermost calls. A project may be large, so expressions are not searched."""
     statements = list(_walk_statements(_parse(file), ""))
     imports = _list_imports(statement for statement, _ in statements)
-    uses = []
+    uses: list[Use] = []
     readers: dict[str, _Reader] = {}
     for statement, function in statements:
         reader = readers.setdefault(function, _Reader(imports, function))
@@ -121,7 +121,8 @@ def list_all_uses(code: CodeType) -> list[Use]:
         nodes = list(ast.walk(node))
         declared = {name for one in nodes if isinstance(one, ast.Global) for name in one.names}
         reader = _Reader(_list_imports(nodes), "", _list_locals(code) - declared)
-        pending = [(part, node) for part in (node.body if isinstance(node.body, list) else [node.body])]
+        body = node.body if isinstance(node.body, list) else [node.body]
+        pending: list[tuple[ast.AST, ast.AST]] = [(part, node) for part in body]
         for child, parent in pending:
             pending += ((one, child) for one in ast.iter_child_nodes(child))
             reader.add_alias(child)
@@ -161,10 +162,11 @@ class _Reader:
         is_decorator = node in getattr(parent, "decorator_list", ())
         if not isinstance(node, ast.Call):
             if is_decorator:
-                arguments = (Argument(0, None, frozenset()),)
-                return use._replace(action=Action.CALL, arguments=arguments, is_statement=True, is_decorator=True)
+                passed = (Argument(0, None, frozenset()),)
+                return use._replace(action=Action.CALL, arguments=passed, is_statement=True, is_decorator=True)
             return use if action is Action.READ else use._replace(sources=_list_sources(getattr(parent, "value", None)))
-        values = [*enumerate(node.args), *((one.arg or "", one.value) for one in node.keywords)]
+        values: list[tuple[int | str, ast.expr]] = list(enumerate(node.args))
+        values += ((one.arg or "", one.value) for one in node.keywords)
         arguments = tuple(Argument(key, self._name(value), _list_sources(value)) for key, value in values)
         is_removal = getattr(node.func, "attr", None) in _REMOVING_METHODS
         return use._replace(

@@ -204,6 +204,22 @@ pool.run()
     assert run_program(tmp_path, program) == ["__main__ list[Tree] | int Pair[int] True"]
 
 
+def test_a_model_keeps_its_validators(tmp_path):
+    program = """
+import pydantic, sender
+class Range(pydantic.BaseModel):
+    low: int
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def add_default(cls, values):
+        return {"low": 9} | values
+pool = sender.Sender()
+pool.add(lambda: print(Range()))
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["low=9"]
+
+
 def test_classes_that_running_the_script_would_duplicate_are_found(tmp_path):
     program = """
 import enum, sender, struct

@@ -8,25 +8,9 @@ import multiprocessing
 import typing
 
 import _shapes
-import pydantic
 from _pace import ITEMS, pause
 
 Metres = typing.NewType("Metres", float)
-
-
-class Range(pydantic.BaseModel):
-    low: Metres
-    high: Metres
-
-    @pydantic.model_validator(mode="before")
-    @classmethod
-    def add_default(cls, values):
-        return {"high": 9} | values
-
-    @pydantic.model_validator(mode="after")
-    def put_in_order(self):
-        self.low, self.high = sorted((self.low, self.high))
-        return self
 
 
 class Planet(enum.Enum):
@@ -90,7 +74,6 @@ def run(bag: Bag, kind=Metres) -> Metres:
     pause()
     found = [
         kind is Metres is typing.get_type_hints(run)["return"],
-        Range(low=12),
         (Planet["HOME"].density, Unit("km").factor),
         [hasattr(value, "__dict__") for value in (bag, Pair(1), Parcel([]))],
         typing.get_type_hints(Parcel),

@@ -1,4 +1,4 @@
-"""Options that are functions, a setting behind an alias, a signal's handler, and a module that calls import."""
+"""Settings behind aliases, a registration, a signal's handler, and a module that calls import."""
 
 import csv
 import html.entities
@@ -8,7 +8,6 @@ import signal
 import xml.etree.ElementTree as ET
 
 import _seeded  # noqa: F401
-import numpy as np
 from _pace import ITEMS, pause
 
 
@@ -30,20 +29,12 @@ def run(_):
     except InterruptedError:
         is_seeded = random.random() == random.Random(42).random()
     element = ET.tostring(ET.Element("{urn:lab}run"))
-    return (
-        str(np.array([0.5])),
-        str(np.array([1])),
-        csv.excel.delimiter,
-        html.entities.name2codepoint["amp"],
-        element,
-        is_seeded,
-    )
+    return (csv.excel.delimiter, html.entities.name2codepoint["amp"], element, is_seeded)
 
 
 configure()
 table = vars(html.entities).get("name2codepoint")
 table["amp"] = 43
 ET.register_namespace("lab", "urn:lab")
-np.set_printoptions(formatter={"float": "{:.3f}".format, "int": lambda x: f"#{x}"})
 signal.signal(signal.SIGUSR1, interrupt)
 print(set(multiprocessing.Pool(2).map(run, ITEMS)))

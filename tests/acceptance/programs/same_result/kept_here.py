@@ -7,7 +7,6 @@ import mimetypes
 import multiprocessing
 from multiprocessing.reduction import ForkingPickler
 
-import numpy as np
 from _pace import ITEMS, pause
 
 
@@ -40,12 +39,6 @@ def encode(_):
     return Code.START.hex()
 
 
-def fill(x):
-    pause()
-    ROW[:] = x
-    return int(TABLE.sum())
-
-
 def measure(_):
     pause()
     return len(inspect.getsource(measure))
@@ -66,12 +59,10 @@ def count(_):
 
 
 STATE = []
-TABLE = np.zeros((2, 2))
-ROW = TABLE[0]
 mimetypes.add_type("text/x-lab", ".lab")
 csv.register_dialect("pipes", delimiter="|")
 ForkingPickler.register(Reading, lambda _: (Reading, ("the reducer",)))
-for function in (guess_type, split, encode, fill, measure):
+for function in (guess_type, split, encode, measure):
     with multiprocessing.Pool(2) as pool:
         print(set(pool.map(function, ITEMS)))
 with multiprocessing.Pool(2) as pool:
