@@ -9,7 +9,7 @@ import pkgutil
 import signal
 import sys
 from collections.abc import Iterator
-from types import BuiltinFunctionType, FunctionType
+from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from swarm.content.dropin_format import RUNNER
@@ -181,9 +181,9 @@ class Imitation:
                 changed.update(effects.assigned, effects.changed, list_passed_changes(use, get_namespace(MAIN)))
         for effects in (initializer, *(one for _, one in self._effects.values())):  # each process repeats these
             changed -= effects.assigned | effects.changed
-        used = {Global(key.module, key.name.partition(".")[0]) for key in self._state.values}
-        for key in sorted(changed & used):
-            if key.module != MAIN or key.name in script.names:
+        for key in sorted(changed & self._state.values.keys()):
+            is_imported = key.module != MAIN or key.name in script.names
+            if is_imported and type(self._state.values[key]) not in (FunctionType, ModuleType):
                 self._refuse(f"a global that new interpreters may have with another value ({key})")
 
     def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:

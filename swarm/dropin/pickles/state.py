@@ -473,6 +473,13 @@ class State:
                 texts.append(repr(constant))
         self.words.update(list_words(" ".join(texts)))
 
+    def _add_quoted(self) -> None:
+        """Add the types that quoted annotations name. A word in one may also be the name of data, such as a secret."""
+        for name in sorted(self._quoted & self._namespaces[MAIN].keys()):
+            value = self._namespaces[MAIN][name]
+            if not _is_data(value) or type(value).__module__ == "typing" or typing.get_origin(value):
+                self.add_global(MAIN, name)
+
     def _add_subclasses(self) -> None:
         for kind in self.list_classes():
             subclasses: list[type] = type.__subclasses__(kind) if is_own(kind.__module__) else []
@@ -486,8 +493,7 @@ class State:
         if "__subclasses__" in self.names:
             self._add_subclasses()
         if not _ANNOTATION_READERS.isdisjoint(self.names):
-            for name in sorted(self._quoted):
-                self.add_global(MAIN, name)
+            self._add_quoted()
         for module in sorted(self._referenced & sys.modules.keys()):
             for name in sorted(self.names & vars(sys.modules[module]).keys()):
                 submodule = f"{module}.{name}"

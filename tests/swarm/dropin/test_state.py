@@ -220,6 +220,19 @@ pool.run()
     assert run_program(tmp_path, program) == ["low=9"]
 
 
+def test_quoted_annotations_bring_their_types_but_no_data(tmp_path):
+    program = """
+import sender, typing
+password = "hunter2"
+Names = list[str]
+def greet(names: "Names", word: typing.Literal["password"]): pass
+pool = sender.Sender()
+pool.add(lambda: print(typing.get_type_hints(greet)["names"], "password" in vars(__import__("__main__"))))
+pool.run()
+"""
+    assert run_program(tmp_path, program) == ["list[str] False"]
+
+
 def test_classes_that_running_the_script_would_duplicate_are_found(tmp_path):
     program = """
 import enum, sender, struct
