@@ -438,7 +438,8 @@ def test_calls_need_the_same_version_of_python(caller):
 
     worker = caller.lab.start_worker("modern", "--accept-code", PATH=path)
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
-    assert "state.describe" in caller.compare("state.py", PATH=path)[1]
+    messages, functions = caller.compare("state.py", PATH=path)
+    assert "state.describe" in functions, messages
     worker.process.stop()
 
 

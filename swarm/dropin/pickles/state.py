@@ -14,7 +14,6 @@ import enum
 import functools
 import gc
 import importlib.util
-import inspect
 import io
 import os
 import re
@@ -575,11 +574,15 @@ def _check_class_hooks(kind: type) -> None:
             raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
 
 
-def _list_quoted(definition: object) -> Iterator[str]:
+def _list_quoted(definition: Any) -> Iterator[str]:
     """Yield the names in the strings of a definition's annotations."""
     pending: list[Any] = []
     with contextlib.suppress(Exception):  # they may be evaluated lazily
-        pending += inspect.get_annotations(definition).values()  # type: ignore[arg-type]
+        if isinstance(definition, type):  # from Python 3.14, reading the attribute would change the class
+            members = vars(definition)
+            pending += (members.get("__annotations__") or members.get("__annotations_cache__") or {}).values()
+        else:
+            pending += definition.__annotations__.values()
     for annotation in pending:
         if type(annotation) is str:
             yield from re.findall(r"\w+", annotation)
