@@ -107,8 +107,10 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     ("name", "runs_on_workers"),
     [
         ("alarm", True),
+        ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
+        ("indirect_settings", True),
         ("joblib_forks", True),
         ("joblib_globals", True),
         ("library_settings", True),
@@ -117,6 +119,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("script_classes", True),
         ("stuck_call", True),
         ("cleared_global", False),
+        ("kept_here", False),
         ("library_secret", False),
         ("registered_dialect", False),
         ("spawn_loaded", False),
@@ -438,7 +441,8 @@ def test_calls_need_the_same_version_of_python(caller):
 
     worker = caller.lab.start_worker("modern", "--accept-code", PATH=path)
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
-    assert "state.describe" in caller.compare("state.py", PATH=path)[1]
+    messages, functions = caller.compare("state.py", PATH=path)
+    assert "state.describe" in functions, messages
     worker.process.stop()
 
 

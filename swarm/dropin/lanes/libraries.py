@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
@@ -38,11 +39,13 @@ class Libraries:
     def take_layer(self, state: State) -> Layer | None:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
         project = self._place.project
-        all_sites = list(list_sites(state.list_loaded()))
+        all_sites = list(list_sites(state.list_loaded(), functools.cache(functools.partial(_is_used, state, project))))
         sites = [site for site in all_sites if self._is_inherited(site, project)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project)
         changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
-        self._report_unseen([site for site in sites if site.target.module in used], state)
+        for site in sites:
+            if site.target.module in used:
+                self._report_unseen(site, state)
         uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
         return _build_layer([change for change in changes if self._may_send(change, uncertain)], state)
 
@@ -82,14 +85,21 @@ class Libraries:
             return True
         return False
 
-    def _report_unseen(self, sites: Sequence[Site], state: State) -> None:
-        """Name the setters that the script has certainly called, and whose effect was not found."""
-        for site in sites:
-            has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
-            is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
-            if site.is_setter and has_run and not is_seen and site.target.path[-1] not in state.names:
-                notice = f"Results may differ: workers lack the effect of {site.target}()."
-                NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
+    def _report_unseen(self, site: Site, state: State) -> None:
+        """Report a setter or a registration that the script has certainly called, and whose effect was not found.
+
+        If a library has got the program's own code, the variables that were found show only a part of the effect.
+        """
+        if site.target.path[-1] in state.names:  # calls repeat it
+            return
+        has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
+        is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
+        is_missing = has_run and not is_seen
+        if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
+            self._refuse(f"a registration that cannot be sent ({site.target})")
+        elif site.is_setter and is_missing:
+            notice = f"Results may differ: workers lack the effect of {site.target}()."
+            NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
@@ -100,6 +110,14 @@ def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
     for name, data in steps.items():
         state.add_fingerprint(f"the setting {name}", data)
     return Layer(b"".join(steps.values()), sorted(steps), []) if steps else None
+
+
+def _is_used(state: State, project: Project, module: str) -> bool:
+    """Return whether calls can reach a package, or name a part of the standard library."""
+    package = module.partition(".")[0]
+    if package in sys.stdlib_module_names:
+        return any(one.partition(".")[0].lstrip("_") == package.lstrip("_") for one in state.modules)
+    return bool(_select_used({module}, project))
 
 
 def _select_used(modules: set[str], project: Project) -> set[str]:
