@@ -21,31 +21,20 @@ LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python
 WAIT_HINT: Final = "To start on this machine without waiting, use: swarm python --with-local"
 VARIABLE_HINT: Final = "To send a variable, use swarm python --env NAME, or env=[NAME]."
 _FILES_HINT: Final = "To share them, add --files {path} before the script's name, or files=[...]."
-#: The start of a notice that matters only if a worker's result counts.
-CAVEAT: Final = "Results may differ:"
 
 _holder: Final[ContextVar[Caveats | None]] = ContextVar("caveats", default=None)
-
-
-class _SharedNotices(Notices):
-    def add(self, message: str, *, key: str | None = None) -> None:
-        caveats = _holder.get()
-        if caveats is not None and not caveats.is_released and message.startswith(CAVEAT):
-            caveats.held[message] = key
-        else:
-            super().add(message, key=key)
 
 
 class Caveats:
     """One pool's warnings of the ways in which workers differ. Its calls may yet all run on this machine."""
 
     def __init__(self) -> None:
-        self.held: Final[dict[str, str | None]] = {}
+        self.held: Final[list[str]] = []
         self.is_released = False
 
     @contextlib.contextmanager
     def hold(self) -> Iterator[None]:
-        """Keep back the caveats that this thread adds to ``NOTICES``, unless they have been released."""
+        """Keep back the caveats that this thread adds, unless they have been released."""
         token = _holder.set(self)
         try:
             yield
@@ -57,12 +46,11 @@ class Caveats:
     def release(self) -> None:
         """Log the caveats, and any later ones at once."""
         self.is_released = True
-        for message, key in self.held.copy().items():
-            NOTICES.add(message, key=key)
-            self.held.pop(message, None)
+        for message in self.held.copy():
+            NOTICES.add(message)
 
 
-NOTICES: Final = _SharedNotices(
+NOTICES: Final = Notices(
     {
         Kind.MODULE: "Import them by name in the function.",
         Kind.PATH: "To share them, add --read {path} before the script's name, or read=[...].\n"
@@ -77,6 +65,16 @@ NOTICES: Final = _SharedNotices(
 
 def wrap_notice(text: str) -> str:
     return textwrap.fill(text, _WIDTH, break_long_words=False, break_on_hyphens=False)
+
+
+def add_caveat(difference: str, remedy: str = "") -> None:
+    """Warn of a difference that matters only if a worker's result counts."""
+    message = f"{wrap_notice(f'Results may differ: {difference}')}\n{remedy}".rstrip()
+    caveats = _holder.get()
+    if caveats is None or caveats.is_released:
+        NOTICES.add(message)
+    elif message not in caveats.held:
+        caveats.held.append(message)
 
 
 def explain_stay(subject: str, reason: str, remedy: str = "") -> str:

@@ -12,6 +12,7 @@ import enum
 import itertools
 import json
 import struct
+import zlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
@@ -25,6 +26,10 @@ MAX_PAYLOAD_BYTES: Final = 64 * 1024
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 #: A smaller amount is not worth a frame of credit.
 _CREDIT_BYTES: Final = _WINDOW_BYTES // 8
+#: Compression adds a few bytes to random data, and the result must still fit in a frame.
+_MAX_DATA_BYTES: Final = MAX_PAYLOAD_BYTES - 1024
+#: After a large piece that compression has not halved, a connection sends this much as it is, which is faster.
+_UNCOMPRESSED_BYTES: Final = 2 * 1024 * 1024
 _MAX_STREAMS: Final = 128
 #: The kind, the number of the connection, and the size of the payload.
 _HEADER: Final = struct.Struct(">BII")
@@ -42,7 +47,9 @@ class Kind(enum.IntEnum):
     DATA = 5
     #: The receiver has passed on ``_CREDIT_BYTES``.
     CREDIT = 6
-    CLOSE = 7
+    #: Data in the link's zlib stream, which all connections share, because their headers are alike.
+    COMPRESSED = 7
+    CLOSE = 8
 
 
 class LinkLost(Exception):
@@ -91,6 +98,8 @@ class Link:
         self._on_records: Final = on_records
         self._before_data: Final = before_data
         self._streams: Final[dict[int, _Stream]] = {}
+        self._compressor: Final = zlib.compressobj(level=1)
+        self._decompressor: Final = zlib.decompressobj()
         self._numbers: Final = itertools.count(1)
         self._tasks: Final[set[asyncio.Task[None]]] = set()
 
@@ -128,11 +137,19 @@ class Link:
                 kind, number, size_bytes = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
                 if size_bytes > MAX_PAYLOAD_BYTES or not Kind.PING <= kind <= Kind.CLOSE:
                     raise LinkLost("something else has written to the command's output")
-                return kind, number, (await self._reader.readexactly(size_bytes + 1))[:-1]
+                payload = (await self._reader.readexactly(size_bytes + 1))[:-1]
         except TimeoutError:
             raise LinkLost(f"it has not answered for {SILENCE_S:.0f} s") from None
         except (asyncio.IncompleteReadError, OSError):
             raise LinkLost from None
+        return kind, number, self._decompress(payload) if kind == Kind.COMPRESSED else payload
+
+    def _decompress(self, payload: bytes) -> bytes:
+        with contextlib.suppress(zlib.error):
+            data = self._decompressor.decompress(payload, MAX_PAYLOAD_BYTES)
+            if len(data) <= _MAX_DATA_BYTES and not self._decompressor.eof:
+                return data
+        raise LinkLost("it has sent data that cannot be decompressed")
 
     def _dispatch(self, kind: int, number: int, payload: bytes) -> None:
         stream = self._streams.get(number)
@@ -195,10 +212,18 @@ class Link:
         self.send(Kind.CLOSE, number=number)
 
     async def _send_data(self, number: int, stream: _Stream, reader: asyncio.StreamReader) -> None:
+        uncompressed_bytes = 0
         with contextlib.suppress(OSError):
-            while data := await reader.read(min(MAX_PAYLOAD_BYTES, stream.credit_bytes)):
+            while data := await reader.read(min(_MAX_DATA_BYTES, stream.credit_bytes)):
                 self._before_data()
-                self.send(Kind.DATA, data, number)
+                if uncompressed_bytes > 0:
+                    self.send(Kind.DATA, data, number)
+                    uncompressed_bytes -= len(data)
+                else:
+                    compressed = self._compressor.compress(data) + self._compressor.flush(zlib.Z_SYNC_FLUSH)
+                    self.send(Kind.COMPRESSED, compressed, number)
+                    if len(compressed) > _MAX_DATA_BYTES // 2:
+                        uncompressed_bytes = _UNCOMPRESSED_BYTES
                 stream.credit_bytes -= len(data)
                 await self._writer.drain()
                 while not stream.credit_bytes:

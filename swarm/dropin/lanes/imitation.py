@@ -24,7 +24,7 @@ from swarm.dropin.lanes.libraries import Libraries
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.places import OtherMachines
 from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
@@ -98,7 +98,7 @@ class Imitation:
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse("inspect.getsource(), but workers lack the source of the main module")
         if "_identity" in self._state.names and "current_process" in self._state.names:
-            _warn("the numbers in current_process()._identity are random on workers, and do not start at 1.")
+            add_caveat("the numbers in current_process()._identity are random on workers, and do not start at 1.")
 
     def take_layers(self) -> Iterator[Layer]:
         """Yield the layers that must follow the globals. The bundle must have the modules of those.
@@ -152,7 +152,9 @@ class Imitation:
             else:
                 self._check_reads(name, effects, earlier)
                 for module in unseeded:
-                    _warn(f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed.")
+                    add_caveat(
+                        f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed."
+                    )
             self._check_views(effects)
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
@@ -192,7 +194,7 @@ class Imitation:
             if names := other.assigned & effects.read - effects.assigned:
                 is_late = self._pool.placement is Placement.BOTH
                 if key in sent or not is_late:
-                    _warn(
+                    add_caveat(
                         f"{name}() reads {min(names)}, which only the processes that have run {assigner}() have set.",
                         "Set it in the pool's initializer.",
                     )
@@ -326,8 +328,4 @@ def _find_path(function: FunctionType) -> str | None:
 def _refuse(placement: Placement, difference: str) -> None:
     if placement.falls_back:
         raise NeedsThisMachine(difference)
-    _warn(f"the pool uses {difference}.")
-
-
-def _warn(difference: str, remedy: str = "") -> None:
-    NOTICES.add(f"{wrap_notice(f'Results may differ: {difference}')}\n{remedy}".rstrip())
+    add_caveat(f"the pool uses {difference}.")

@@ -11,7 +11,7 @@ from swarm.code.packing import Project
 from swarm.code.usage import find_distribution, list_referenced, list_required
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
 from swarm.dropin.lanes.places import OtherMachines
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
@@ -98,8 +98,7 @@ class Libraries:
         if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
             self._refuse(f"a registration that cannot be sent ({site.target})")
         elif site.is_setter and is_missing:
-            notice = f"Results may differ: workers lack the effect of {site.target}()."
-            NOTICES.add(f"{wrap_notice(notice)}\nCall it in the pool's initializer.")
+            add_caveat(f"workers lack the effect of {site.target}().", "Call it in the pool's initializer.")
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:

@@ -36,7 +36,7 @@ from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.reuse import Succession, hold_succession
 from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.lanes.stragglers import Stragglers
-from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT, add_caveat
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import restore_imported
@@ -70,10 +70,7 @@ _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
 #: The list of all workers costs the root more than their count.
 _LISTING_INTERVAL_S: Final = 5.0
-_ENCODING_NOTICE: Final = (
-    "Results may differ: open() uses {} in this program, but UTF-8 on workers.\n"
-    "Pass encoding=... to it, or set PYTHONUTF8=1."
-)
+_ENCODING_HINT: Final = "Pass encoding=... to it, or set PYTHONUTF8=1."
 
 
 class UnsuitableWorkers(ConfigurationError):
@@ -211,7 +208,7 @@ class OtherMachines(SharedSwarm):
             layer.imported,
         )
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
-            NOTICES.add(_ENCODING_NOTICE.format(encoding))
+            add_caveat(f"open() uses {encoding} in this program, but UTF-8 on workers.", _ENCODING_HINT)
 
     def wait_for_processes(self, run: Run) -> int:
         """Return the number of calls that can run at once.

@@ -28,7 +28,7 @@ from swarm.dropin.lanes.own_hosts import OwnHosts
 from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.shipment import Shipment
-from swarm.dropin.notices import CAVEAT, NOTICES, Caveats
+from swarm.dropin.notices import Caveats, add_caveat
 from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
@@ -47,7 +47,6 @@ __all__: list[str] = []
 #: Every call repeats its layers, so larger ones are uploaded once.
 _MAX_INLINE_LAYER_BYTES: Final = 2048
 _NUMBERS: Final = frozenset({bool, float, int})
-_PROCESS_ID_NOTICE: Final = f"{CAVEAT} os.getpid() is the same in every sandbox.\nDo not use it as a seed or a name."
 
 
 class Sender:
@@ -296,7 +295,7 @@ class Sender:
             values = (*self._state.values.values(), *list(self.program.state.called.values()))
             functions = {function for value in values for function in list_functions(value)}
             if relies_on_process_id(one for one in functions if is_own(one.__globals__.get("__name__", ""))):
-                NOTICES.add(_PROCESS_ID_NOTICE)
+                add_caveat("os.getpid() is the same in every sandbox.", "Do not use it as a seed or a name.")
 
     def _upload_layers(self) -> None:
         """Upload the unsent layers as one part, or separately if joining them would copy a large one."""

@@ -9,7 +9,7 @@ import pytest
 from swarm.api.results import Result
 from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.lanes.gaps import Gaps
-from swarm.dropin.notices import CAVEAT, NOTICES, Caveats
+from swarm.dropin.notices import NOTICES, Caveats, add_caveat
 from swarm.model import Reason, Status
 
 FAILURE = Result(task="task", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR)
@@ -48,14 +48,14 @@ def test_a_call_is_not_repeated_if_that_could_repeat_or_reorder_effects(options)
 def test_a_caveat_waits_until_it_is_released(monkeypatch):
     logged = []
     monkeypatch.setattr("swarm.pool.notices.POOL_LOG.warning", lambda _, message: logged.append(message))
-    caveat, other = f"{CAVEAT} {os.urandom(8).hex()}", os.urandom(8).hex()
+    caveat, other = os.urandom(8).hex(), os.urandom(8).hex()
     caveats = Caveats()
     with caveats.hold():
-        NOTICES.add(caveat)
+        add_caveat(caveat)
         NOTICES.add(other)
     assert logged == [other]
     caveats.release()
-    assert logged == [other, caveat]
+    assert logged == [other, f"Results may differ: {caveat}"]
 
 
 def record(number):

@@ -7,6 +7,7 @@ import random
 import socket
 import struct
 import sys
+import zlib
 
 import pytest
 
@@ -41,7 +42,7 @@ async def open_shell(*command):
 
 
 async def test_a_connection_that_nobody_reads_does_not_delay_another():
-    data = random.Random(0).randbytes(20_000_000)
+    data = bytes(1_000_000) + random.Random(0).randbytes(20_000_000)
     async with contextlib.AsyncExitStack() as stack:
         pipes, *sockets = [await stack.enter_async_context(open_pair()) for _ in range(5)]
         servers = iter(sockets[2:])
@@ -64,6 +65,10 @@ async def test_a_connection_that_nobody_reads_does_not_delay_another():
         assert await sockets[0][1][0].read() == data
 
 
+def compressed_frame(payload):
+    return struct.pack(">BII", Kind.COMPRESSED, 1, len(payload)) + payload + b"\n"
+
+
 @pytest.mark.parametrize(
     ("frames", "message"),
     [
@@ -75,8 +80,10 @@ async def test_a_connection_that_nobody_reads_does_not_delay_another():
             + 70 * (struct.pack(">BII", Kind.DATA, 1, 65_536) + bytes(65_537)),
             "more than its window",
         ),
+        (compressed_frame(b"plain"), "cannot be decompressed"),
+        (compressed_frame(zlib.compress(bytes(10_000_000))), "cannot be decompressed"),
     ],
-    ids=["text", "connections", "data"],
+    ids=["text", "connections", "data", "not compressed", "too large"],
 )
 async def test_a_host_that_breaks_the_protocol_is_dropped(frames, message):
     async with open_pair() as (hub, host):
