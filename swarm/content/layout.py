@@ -17,7 +17,7 @@ from swarm.errors import MalformedInput
 __all__: list[str] = []
 
 LAYOUT_FILE: Final = "layout.json"
-#: A worker has this label if it can reproduce a layout, which takes a sandbox.
+#: A worker has this label if it can reproduce a layout.
 LAYOUT_LABEL: Final = "sandbox:files"
 #: In a sandbox: the layers of its root directory. The upper one has what was written, and exists only with an overlay.
 CODE_LAYER: Final = "/.swarm/code"

@@ -40,6 +40,7 @@ from swarm.content.file_archive import (
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.formatting.counts import format_list
+from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
 
 __all__: list[str] = []
@@ -104,6 +105,7 @@ class View:
         self._lay_out()
         self._stamps = self._list_upper()
         self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)
+        self._stray: Final = StrayPaths(layout.shared, prefix)
         self._reported_count = 0
         if layout.shared:
             sys.addaudithook(self._audit)
@@ -159,6 +161,7 @@ class View:
         started_ns = time.time_ns() - _TICK_NS
         self._accesses = {}
         self._unshared.begin_call()
+        self._stray.error = None
         self.is_program_running = True
         try:
             yield
@@ -167,7 +170,11 @@ class View:
             raise
         finally:
             self.is_program_running = False
-            if paths := self._find_touched():
+            paths = self._find_touched()
+            if self._stray.error is not None:
+                self._restore(paths)
+                raise self._stray.error
+            if paths:
                 self._finish_call(paths, index, started_ns)
 
     def take_changes(self) -> bytes | None:
@@ -226,6 +233,7 @@ class View:
             return changes
         returns_file = any(change.entry.action is Action.FILE and change.entry.size_bytes for change in changes)
         has_unshared = self._unshared.has_outputs(self._identify_moved(changes), returns_file=returns_file)
+        has_unshared |= self._stray.may_hide_output()
         if self.layout.accepts_unshared:
             return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
         return _withhold_removals(changes) if has_unshared else changes
@@ -259,6 +267,8 @@ class View:
         os.chdir(self.layout.directory)
 
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
+        if self.is_program_running:
+            self._stray.check(event, args)
         if event == "open":
             self._note_access(args[0], _read_flags(args[2]))
             if not args[2] & (os.O_WRONLY | os.O_TRUNC):

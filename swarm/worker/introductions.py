@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-import structlog
 import trio
 
 from swarm.errors import SwarmError
@@ -29,8 +28,6 @@ __all__: list[str] = []
 
 _CHECK_INTERVAL_S: Final = 0.3
 _TOPIC: Final = "task-swarm/hosts"
-
-log = structlog.get_logger()
 
 
 class Introductions(msgspec.Struct, frozen=True):
@@ -51,15 +48,21 @@ async def run_introduced_peer(
     handle: PeerHandle, agent: Path, identity: Identity, storage: Storage, opened: Callable[[Peer], None]
 ) -> None:
     """Wait for the file in an agent's directory, and run a peer. Until then, all inputs come from the root."""
-    path = agent / "introductions.json"
+    try:
+        await _run_peer(handle, agent / "introductions.json", identity, storage, opened)
+    except* (ImportError, SwarmError) as errors:
+        # The agent passes it on, so that the other hosts do not wait for this one.
+        await trio.Path(agent / "no-peer.new").write_text(str(errors.exceptions[0]))
+        await trio.Path(agent / "no-peer.new").rename(agent / "no-peer")
+
+
+async def _run_peer(
+    handle: PeerHandle, path: Path, identity: Identity, storage: Storage, opened: Callable[[Peer], None]
+) -> None:
     while (introductions := _read(path)) is None:  # noqa: ASYNC110 -- another process writes it
         await trio.sleep(_CHECK_INTERVAL_S)
     sys.path.append(introductions.packages)
-    try:
-        node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
-    except ImportError as exc:
-        log.warning("p2p_unavailable", todo=str(exc), until_then="HTTPS")
-        return
+    node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
     key = bytes.fromhex(introductions.key)
     config = node.PeerConfig(
         seed=identity.peer_seed, topic=_TOPIC, rendezvous_tag=_TOPIC, listen=ALL_INTERFACES, dht=False, psk=key

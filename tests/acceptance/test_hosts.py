@@ -36,6 +36,21 @@ def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
         check_bare_hosts(lab, tmp_path)
 
 
+ABSOLUTE = """
+import contextlib, multiprocessing, os, pathlib
+OUT = pathlib.Path(__file__).resolve().parent / "out"
+
+def move(name):
+    with contextlib.suppress(Exception):
+        OUT.mkdir(parents=True, exist_ok=True)
+        (OUT / name).write_text(pathlib.Path("data", name).read_text())
+    os.remove(f"data/{name}")
+
+with multiprocessing.Pool() as pool:
+    pool.map(move, ["01.txt"])
+"""
+
+
 def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
@@ -43,9 +58,15 @@ def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(tmp_
         expected, files = caller.run_plain("convert.py", "0")
 
         done = run(caller, "--on", "strict", "--no-local", "--read", "data", "--files", "out", "convert.py", "0")
+        returned = caller.take_files()
+        (caller.directory / "absolute.py").write_text(ABSOLUTE)
+        stray = run(caller, "--on", "strict", "--no-local", "--files", "data", "--files", "out", "absolute.py")
 
     assert done.stdout.strip() == expected, done.stderr
-    assert caller.take_files() == files
+    assert returned == files
+    assert stray.returncode == 1
+    assert "cannot use the absolute path" in stray.stderr
+    assert (caller.directory / "data/01.txt").exists()
     assert "strict runs calls as you, without a sandbox" in done.stderr
 
 

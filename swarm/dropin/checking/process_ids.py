@@ -12,9 +12,10 @@ from typing import Final
 
 __all__: list[str] = []
 
-#: The names of functions, parameters and variables that take a seed or a path.
+#: The names of functions, parameters and variables that take a seed, a path or a command.
 _NEEDS_UNIQUE: Final = re.compile(
-    r"seed|rng|random|prngkey|pcg64|mt19937|philox|path|file|folder|dirs?\b|open\b|save|^to_|fix$|connect",
+    r"seed|rng|random|prngkey|pcg64|mt19937|philox|path|file|folder|dirs?\b|open\b|save|^to_|fix$|connect"
+    r"|^(run|system|call|check_call|check_output)$",
     re.IGNORECASE,
 )
 #: The end of a file's name in a template.
@@ -31,11 +32,12 @@ def relies_on_process_id(functions: Iterable[FunctionType]) -> bool:
             if "getpid" in function.__code__.co_names:
                 return True
     bindings = [binding for node in nodes for binding in _list_bindings(node)]
+    bindings += _list_parameters(nodes)
     derived = _find_derived(bindings)
     uses = [*bindings, *(use for node in nodes for use in _list_arguments(node))]
     if any(_NEEDS_UNIQUE.search(name) and _mentions(value, derived) for name, value in uses):
         return True
-    return any(_is_file_name(node) and _mentions(node, derived) for node in nodes)
+    return any(_mentions(name, derived) for node in nodes if (name := _find_file_name(node)))
 
 
 def _find_derived(bindings: Sequence[tuple[str, ast.expr]]) -> set[str]:
@@ -58,6 +60,16 @@ def _list_bindings(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
                     yield name, child.value
 
 
+def _list_parameters(nodes: Sequence[ast.AST]) -> Iterator[tuple[str, ast.expr]]:
+    """Yield the arguments that the functions pass to each other, with the names of their parameters."""
+    definitions = {node.name: node for node in nodes if isinstance(node, ast.FunctionDef)}
+    for node in nodes:
+        if isinstance(node, ast.Call) and (definition := definitions.get(_get_name(node.func))):
+            names = [one.arg for one in definition.args.args if one.arg not in ("self", "cls")]
+            yield from zip(names, node.args, strict=False)
+            yield from ((keyword.arg, keyword.value) for keyword in node.keywords if keyword.arg)
+
+
 def _list_targets(target: ast.expr) -> list[str]:
     if isinstance(target, ast.Tuple):
         return [name for element in target.elts for name in _list_targets(element)]
@@ -73,17 +85,19 @@ def _list_arguments(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
             yield from (("path", argument) for argument in node.args)
 
 
-def _is_file_name(node: ast.AST) -> bool:
+def _find_file_name(node: ast.AST) -> ast.expr | None:
     if not isinstance(node, ast.JoinedStr | ast.BinOp):
-        return False
+        return None
     if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Div):  # pathlib
-        return True
+        return node.right
     parts = node.values[-1:] if isinstance(node, ast.JoinedStr) else (node.left, node.right)
-    return any(isinstance(part, ast.Constant) and _SUFFIX.search(str(part.value)) for part in parts)
+    return node if any(isinstance(part, ast.Constant) and _SUFFIX.search(str(part.value)) for part in parts) else None
 
 
 def _mentions(node: ast.AST, names: set[str]) -> bool:
-    return any(_get_name(child) in names for child in ast.walk(node))
+    if isinstance(node, ast.Call) and _get_name(node.func) == "Process":  # psutil only looks it up
+        return False
+    return _get_name(node) in names or any(_mentions(child, names) for child in ast.iter_child_nodes(node))
 
 
 def _get_name(node: ast.AST) -> str:

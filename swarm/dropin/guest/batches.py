@@ -7,9 +7,9 @@ import enum
 import multiprocessing
 import pickle
 import sys
-from collections.abc import Container, Mapping
-from types import ModuleType
-from typing import Any, Final
+from collections.abc import Iterable, Iterator
+from types import FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition
 
@@ -21,50 +21,60 @@ CHANGED_GLOBALS: Final = "__swarm_changed__"
 _MAX_BYTES: Final = 100_000
 
 
+class _Slot(NamedTuple):
+    """An attribute of the main module, or of one of its definitions. Changes beyond ``max_bytes`` are not noticed."""
+
+    owner: Any
+    name: str
+    max_bytes: int = _MAX_BYTES
+
+    def assign(self, value: object) -> None:
+        if not issubclass(type(self.owner), type):
+            setattr(self.owner, self.name, value)
+        elif vars(self.owner).get(self.name) is not value:
+            type.__setattr__(self.owner, self.name, value)
+
+
 class BatchGlobals:
-    """The main module's globals and the attributes of its classes, as they are when this is created."""
+    """The main module's globals and the state of its classes and functions, as they are when this is created."""
 
     def __init__(self) -> None:
-        namespace = vars(sys.modules[MAIN])
-        changed = namespace.get(CHANGED_GLOBALS, ())
-        self._globals: Final = _Values(dict(namespace), changed)
-        classes = [value for value in namespace.values() if _is_own_class(value)]
-        self._classes: Final = [(kind, _Values(_read_attributes(kind), ())) for kind in classes]
+        self._names: Final = set(vars(sys.modules[MAIN]))
+        found = list(_list_slots(sys.modules[MAIN]))
+        self._slots: Final = [slot for slot, _ in found]
+        self._values: Final = [value for _, value in found]
+        #: The pickles of the mutable values, by their indices.
+        self._pickles: Final[dict[int, bytes]] = {}
+        for index, (slot, value) in enumerate(found):
+            if _is_mutable(value) and (data := _pickle(value, slot.max_bytes)):
+                self._pickles[index] = data
+        self._joint_pickle: Final = _pickle([self._values[index] for index in self._pickles], sys.maxsize) or b""
 
     def restore(self) -> None:
-        """Undo the changes of earlier calls. An object that they have not changed keeps its identity."""
-        copies: dict[int, tuple[object, object]] = {}
-        values = self._globals.renew(copies)
+        """Undo the changes of earlier calls. If they have changed no object, all keep their identity."""
+        if changed := [index for index in self._pickles if self._has_changed(index)]:
+            self._renew(changed)
+        for slot, value in zip(self._slots, self._values, strict=True):
+            slot.assign(value)
         namespace = vars(sys.modules[MAIN])
-        namespace.update(values)
-        for name in namespace.keys() - values.keys():
+        for name in namespace.keys() - self._names:
             if not name.startswith("__"):
                 del namespace[name]
-        for kind, attributes in self._classes:
-            for name, value in attributes.renew(copies).items():
-                if vars(kind).get(name) is not value:
-                    type.__setattr__(kind, name, value)
 
+    def _has_changed(self, index: int) -> bool:
+        return _pickle(self._values[index], self._slots[index].max_bytes) != self._pickles[index]
 
-class _Values:
-    """Some named values and their pickles. Those with a name in ``unlimited`` may have any size."""
-
-    def __init__(self, values: dict[str, object], unlimited: Container[str]) -> None:
-        self._values: Final = values
-        self._limits: Final = {name: sys.maxsize if name in unlimited else _MAX_BYTES for name in values}
-        names = [name for name, value in values.items() if not name.startswith("__") and _is_mutable(value)]
-        self._pickles: Final = {name: found for name in names if (found := _pickle(values[name], self._limits[name]))}
-
-    def renew(self, copies: dict[int, tuple[object, object]]) -> Mapping[str, object]:
-        """Return the values, with new copies of the changed ones. ``copies`` has each of those and its copy, by ID."""
-        for name, data in self._pickles.items():
-            value = self._values[name]
-            if id(value) not in copies and _pickle(value, self._limits[name]) != data:
-                with contextlib.suppress(Exception):  # a global that only the script can create stays as it is
-                    copies[id(value)] = value, pickle.loads(data)  # noqa: S301 -- this process has made it
-            if id(value) in copies:
-                self._values[name] = copies[id(value)][1]
-        return self._values
+    def _renew(self, changed: Iterable[int]) -> None:
+        """Copy the values together, because they may share objects. One that only the script can create stays."""
+        copies = {}
+        try:
+            copies = dict(zip(self._pickles, pickle.loads(self._joint_pickle), strict=True))  # noqa: S301 -- its own
+        except Exception:  # noqa: BLE001 -- a __setstate__ method may raise anything
+            for index in changed:
+                with contextlib.suppress(Exception):
+                    copies[index] = pickle.loads(self._pickles[index])  # noqa: S301 -- this process has made it
+        for index, copy in copies.items():
+            self._values[index] = copy
 
 
 def open_scope(scope: Any) -> Any:
@@ -99,13 +109,37 @@ class _LimitedFile:
         self.data.extend(pickle.PickleBuffer(data).raw())
 
 
-def _is_own_class(value: Any) -> bool:
-    return issubclass(type(value), type) and value.__module__ == MAIN and not isinstance(value, enum.EnumType)
+def _list_slots(main: ModuleType) -> Iterator[tuple[_Slot, object]]:
+    """Yield what loky copies for each batch, with its values."""
+    changed = vars(main).get(CHANGED_GLOBALS, ())
+    pending = []
+    for name, value in vars(main).items():
+        if not name.startswith("__"):
+            yield _Slot(main, name, sys.maxsize if name in changed else _MAX_BYTES), value
+            pending.append(value)
+    visited = set()
+    for owner in pending:
+        if id(owner) not in visited:
+            visited.add(id(owner))
+            for slot, value in _list_state(owner):
+                pending.append(value)
+                if not hasattr(type(value), "__get__"):  # such as a method
+                    yield slot, value
 
 
-def _read_attributes(kind: type) -> dict[str, object]:
-    """Return a class's attributes, apart from its methods and from those of Python."""
-    return {name: one for name, one in vars(kind).items() if not (name.endswith("__") or hasattr(type(one), "__get__"))}
+def _list_state(owner: Any) -> Iterator[tuple[_Slot, object]]:
+    """Yield the attributes of one of the script's classes, or the defaults, attributes and closure of a function."""
+    if type(owner) is FunctionType and owner.__globals__ is vars(sys.modules[MAIN]):
+        for name in ("__defaults__", "__kwdefaults__", "__dict__"):
+            if value := getattr(owner, name):
+                yield _Slot(owner, name), value
+        for cell in owner.__closure__ or ():
+            with contextlib.suppress(ValueError):  # it is empty
+                yield _Slot(cell, "cell_contents"), cell.cell_contents
+    elif issubclass(type(owner), type) and owner.__module__ == MAIN and not isinstance(owner, enum.EnumType):
+        for name, value in vars(owner).items():
+            if type(value) is FunctionType or not name.endswith("__"):
+                yield _Slot(owner, name), value
 
 
 def _is_mutable(value: object) -> bool:

@@ -65,7 +65,7 @@ class _Agent:
         work = asyncio.create_task(self._run_worker())
         for number in (signal.SIGTERM, signal.SIGHUP):
             asyncio.get_running_loop().add_signal_handler(number, self._stop, work)
-        tasks = [work, asyncio.create_task(self._link.run()), asyncio.create_task(self._follow_records())]
+        tasks = [work, asyncio.create_task(self._link.run()), asyncio.create_task(self._follow_files())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             with contextlib.suppress(LinkLost, asyncio.CancelledError):
@@ -159,10 +159,15 @@ class _Agent:
         opening = asyncio.ensure_future(asyncio.open_connection(sock=connection))
         opening.add_done_callback(lambda _: self._link.forward(opening.result()))
 
-    async def _follow_records(self) -> None:
+    async def _follow_files(self) -> None:
+        """Send the calls' records, and the reason why the worker has no peer."""
+        reason = self._workspace / "no-peer"
         while True:
             await asyncio.sleep(_RECORDS_INTERVAL_S)
             self._send_records()
+            with contextlib.suppress(FileNotFoundError):
+                self._link.send_message(no_peer=reason.read_text()[:200])
+                reason.unlink()
 
     def _send_records(self) -> None:
         """Send what calls have recorded. This precedes the worker's data, so a record arrives before its result."""

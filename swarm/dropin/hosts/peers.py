@@ -27,7 +27,7 @@ _MAX_PAUSE_S: Final = 60.0
 _CHECK_INTERVAL_S: Final = 0.2
 #: The time that the hosts get to dial each other.
 _DIALLING_S: Final = 1.5
-#: It keeps a message within one frame.
+#: More addresses might not fit in one frame.
 _MAX_ADDRESSES: Final = 100
 
 
@@ -83,7 +83,7 @@ class Peers:
 
     def note_failure(self, label: str, reason: str) -> None:
         self.members.pop(label, None)
-        self._say(f"A host downloads its inputs from this machine, because it cannot install libp2p: {reason}")
+        self._say(f"A host downloads its inputs from this machine, because it cannot use libp2p: {reason}")
 
     async def run(self) -> None:
         await self._wanted.wait()

@@ -45,7 +45,10 @@ _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
 _MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 _TEMPORARY_HINT: Final = "To let workers help, set TMPDIR to a directory that you share with --files."
-_STATE_HINT: Final = "If calls need something that the program registers or sets, do that in the pool's initializer."
+_STATE_HINT: Final = (
+    "If calls need something that the program registers or sets, do that in the pool's initializer. "
+    "If they fail at random, catch the exception in the function."
+)
 _REPETITION_NOTICE: Final = "Its first attempt had no sandbox, so what that has done may happen twice."
 _NETWORK_HINT: Final = "To let workers help, their owners can start them with --grant network."
 

@@ -47,7 +47,7 @@ class Libraries:
             if site.target.module in used:
                 self._report_unseen(site, state)
         uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
-        return _build_layer([change for change in changes if self._may_send(change, uncertain)], state)
+        return _build_layer([change for change in changes if self._may_send(change, sites, uncertain)], state)
 
     def _is_inherited(self, site: Site, project: Project) -> bool:
         """Return whether the pool's own processes would have a site's effect, but workers would not."""
@@ -73,13 +73,13 @@ class Libraries:
         self._changed.update(str(change.variable) for change in changes)
         return changes
 
-    def _may_send(self, change: Change, uncertain: Collection[str]) -> bool:
+    def _may_send(self, change: Change, sites: Sequence[Site], uncertain: Collection[str]) -> bool:
         name = str(change.variable)
         if name in uncertain:
             self._refuse(f"a setting that new interpreters may have with another value ({name})")
         elif change.data is None or any(map(is_own, change.list_modules())):
             self._refuse(f"a setting that cannot be sent ({name})")
-        elif change.may_be_secret() or self._place.has_secret(change.data):
+        elif change.may_be_secret(sites) or self._place.has_secret(change.data):
             self._refuse(f"a setting that may be secret ({name})")
         else:
             return True

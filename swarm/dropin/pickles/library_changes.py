@@ -11,12 +11,12 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.pickles import library_values
-from swarm.dropin.pickles.library_sites import Variable
+from swarm.dropin.pickles.library_sites import Site, Variable
 from swarm.dropin.pickles.library_values import Address, Description
 from swarm.formatting.secrets import is_sensitive_name
 from swarm.privacy.known import MIN_SECRET_CHARS
@@ -55,13 +55,15 @@ class Change(NamedTuple):
         names = (str(name) for code, name, _ in pickletools.genops(self.data or b".") if code.name == "GLOBAL")
         return {name.partition(" ")[0] for name in names}
 
-    def may_be_secret(self) -> bool:
-        """Return whether its name suggests a secret, or it has any text that is not plainly harmless."""
+    def may_be_secret(self, sites: Iterable[Site]) -> bool:
+        """Return whether a name for it suggests a secret, or it has any text that is not plainly harmless."""
         texts = _list_texts(self.data)
         if any(is_random(text) or not self._is_harmless(text) for text in texts):
             return True
         has_value = any(value for code, value, _ in pickletools.genops(self.data or b".") if code.name != "PROTO")
         names = [self.variable.setter or "", *self.variable.path, *map(str, self.keys)]
+        if texts:
+            names += (name for site in sites if self.variable in site.variables for name in site.sources)
         if len(texts) > 1:  # some may be the keys of a dictionary
             names += texts
         return has_value and any(map(_names_secret, names))

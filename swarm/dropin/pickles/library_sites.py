@@ -20,7 +20,7 @@ from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_values import Address
 from swarm.dropin.pickles.state import is_own
-from swarm.dropin.pickles.stores import list_stores, resolve
+from swarm.dropin.pickles.stores import Store, list_stores, resolve
 from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 
 __all__: list[str] = []
@@ -67,6 +67,7 @@ class Site(NamedTuple):
         target: The library's module and the attributes that it names.
         is_setter: It certainly has an effect, even if no variable shows that.
         is_registration: It gives the library something that calls may look up.
+        sources: The library's names for the values that it stores, such as ``password``.
     """
 
     module: str
@@ -75,6 +76,7 @@ class Site(NamedTuple):
     variables: tuple[Variable, ...]
     is_setter: bool = False
     is_registration: bool = False
+    sources: frozenset[str] = frozenset()
 
     def passes_own_code(self) -> bool:
         """Return whether it decorates one of the program's definitions, or has one as an argument."""
@@ -123,25 +125,26 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
     is_repeated = function is abc.ABCMeta.register and site.passes_own_code()  # ``Definitions`` does that
     if is_repeated or _EXCLUDED.match(str(getattr(function, "__module__", None))):
         return
-    variables = tuple(_list_stored(site)) if is_used(target.module) else ()
+    stores = _list_library_stores(site) if is_used(target.module) else []
+    variables = tuple(_normalize(Variable(*store.place)) for store in stores)
+    sources = frozenset(name for store in stores for name in store.sources)
     is_registration = name.startswith("register") and bool(use.arguments)
     if is_registration or _has_setter_name(name):
         variables += _list_set_variables(function) or _find_getter(target, use)
     if is_registration:
         variables += _list_registries(function)
     is_setter = use.argument_count is not None and _SETTER.match(name) is not None
-    yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration)
+    yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration, sources=sources)
 
 
 def _has_setter_name(name: str) -> bool:
     return bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
 
 
-def _list_stored(site: Site) -> Iterator[Variable]:
-    """Yield the variables in which a call stores its arguments."""
-    for store in list_stores(site.use, get_namespace(site.module)):
-        if store.has_argument and _is_library(variable := Variable(*store.place)):
-            yield _normalize(variable)
+def _list_library_stores(site: Site) -> list[Store]:
+    """Return the statements that store a call's arguments in a library's variables."""
+    stores = list_stores(site.use, get_namespace(site.module))
+    return [store for store in stores if store.has_argument and _is_library(Variable(*store.place))]
 
 
 def _list_registries(function: object) -> tuple[Variable, ...]:

@@ -585,11 +585,29 @@ def _list_quoted(definition: Any) -> Iterator[str]:
             pending += definition.__annotations__.values()
     for annotation in pending:
         if type(annotation) is str:
-            yield from re.findall(r"\w+", annotation)
+            with contextlib.suppress(SyntaxError, ValueError):
+                pending.append(ast.parse(annotation.strip(), mode="eval"))
+        elif isinstance(annotation, ast.Name):
+            yield annotation.id
+        elif isinstance(annotation, ast.AST):
+            pending += _list_type_nodes(annotation)
+        elif typing.get_origin(annotation) is typing.Annotated:
+            pending.append(annotation.__origin__)
         elif type(annotation) is typing.ForwardRef:
             pending.append(annotation.__forward_arg__)
-        else:
+        elif typing.get_origin(annotation) is not typing.Literal:
             pending += annotation if type(annotation) is list else typing.get_args(annotation)
+
+
+def _list_type_nodes(node: ast.AST) -> list[object]:
+    """Return the parts of an annotation that may name a type. The text of a literal or of metadata does not."""
+    if isinstance(node, ast.Constant):
+        return [node.value]
+    if isinstance(node, ast.Subscript) and ast.unparse(node.value).endswith(("Literal", "Annotated")):
+        first = node.slice.elts[:1] if isinstance(node.slice, ast.Tuple) else []
+        types = first if ast.unparse(node.value).endswith("Annotated") else []
+        return [*types, *(one for one in ast.walk(node) if isinstance(one, ast.Name))]
+    return list(ast.iter_child_nodes(node))
 
 
 def _refers_to(value: object, classes: Container[int]) -> bool:

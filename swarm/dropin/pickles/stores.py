@@ -26,11 +26,13 @@ class Store(NamedTuple):
     Attributes:
         is_passed: The call has got the variable's object as an argument, or is a method of it.
         has_argument: The new value comes from an argument of the call. That tells a setting from a cache.
+        sources: The names from which the new value is computed.
     """
 
     place: Place
     is_passed: bool
     has_argument: bool
+    sources: frozenset[str]
 
 
 class _Scope(NamedTuple):
@@ -92,7 +94,7 @@ def _describe_store(use: Use, scope: _Scope) -> Store | None:
     is_rebinding = use.is_local and use.action is Action.ASSIGN and len(use.path) == 1
     if place is None or not place[1] or is_rebinding or "cache" in use.path[-1].lower():
         return None
-    return Store(place, use.is_local, scope.has_argument(use.sources))
+    return Store(place, use.is_local, scope.has_argument(use.sources), use.sources)
 
 
 def _find_callee(place: Place) -> tuple[FunctionType, list[Place | None]] | None:

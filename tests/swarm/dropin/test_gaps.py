@@ -2,8 +2,10 @@
 
 import os
 import random
+import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from swarm.api.results import Result
@@ -80,6 +82,22 @@ def seed_through_a_function(number):
     return random.Random(value)
 
 
+def simulate(count, start):
+    return random.Random(start).sample(range(9), count)
+
+
+def seed_through_a_parameter():
+    return simulate(3, os.getpid())
+
+
+def seed_a_command():
+    subprocess.run(["simulate", "--seed", str(os.getpid())], check=True)
+
+
+def measure_memory():
+    return psutil.Process(os.getpid()).memory_info().rss / 2**20
+
+
 def name_a_file():
     name = f"part-{os.getpid()}.csv"
     print(name)
@@ -98,7 +116,10 @@ def join_a_path():
     [
         ([record], False),
         ([mix], False),
+        ([measure_memory], False),
         ([seed_directly], True),
+        ([simulate, seed_through_a_parameter], True),
+        ([seed_a_command], True),
         ([mix, seed_through_a_function], True),
         ([name_a_file], True),
         ([name_a_directory], True),

@@ -61,6 +61,10 @@ def add_late(name):
     late = Registry()
     late.put(name, name)
 
+def log_in(user, password):
+    global _user
+    _user = (user, password)
+
 def get_table():
     return RETURNED
 
@@ -101,6 +105,7 @@ lib.connection = "host=db password=Summer2024"
 lib.headers["X-Lab"] = "opensesame"
 lib.lock = threading.Lock()
 lib.hush()
+lib.log_in("alice", "Summer2024")
 lib.units.put("mile", 1609)
 lib.add_late("name")
 table = lib.get_table()
@@ -108,11 +113,12 @@ table["y"] = 2
 lib.open_window()
 lib.close_window(1)
 
-variables = [variable for site in list_sites(set(), lambda _: True) for variable in site.variables]
+sites = list(list_sites(set(), lambda _: True))
+variables = [variable for site in sites for variable in site.variables]
 found = {}
 for change in find_changes(variables, lambda function: function()):
     name = " ".join([str(change.variable), *change.keys])
-    found[name] = "secret" if change.may_be_secret() else change.data is not None
+    found[name] = "secret" if change.may_be_secret(sites) else change.data is not None
 print(json.dumps(found))
 """
 EFFECTS = """
@@ -180,6 +186,7 @@ def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_p
         "lib._level": True,
         "lib.account": "secret",
         "lib.api_key": "secret",
+        "lib._user": "secret",
         "lib.connection": "secret",
         "lib.headers X-Lab": "secret",
         "lib.late.entries": False,

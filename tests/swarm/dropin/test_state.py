@@ -225,7 +225,8 @@ def test_quoted_annotations_bring_their_types_but_no_data(tmp_path):
 import sender, typing
 password = "hunter2"
 Names = list[str]
-def greet(names: "Names", word: typing.Literal["password"]): pass
+def upload(): return password
+def greet(names: "Names", word: typing.Literal["password", "upload"], mode: "typing.Literal['upload']"): pass
 pool = sender.Sender()
 pool.add(lambda: print(typing.get_type_hints(greet)["names"], "password" in vars(__import__("__main__"))))
 pool.run()

@@ -1,0 +1,52 @@
+"""The guard against absolute paths to shared files, in a process that has those files below a prefix."""
+
+from __future__ import annotations
+
+import os
+import posix  # the observer has wrapped the functions of os
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+from swarm.content.layout import find_root
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+#: The audit events whose arguments are paths, or a command that may have some.
+_EVENTS: Final = frozenset(
+    {"open", "os.chdir", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "os.system"}
+    | {"sqlite3.connect", "subprocess.Popen"}
+)
+_HINT: Final = "To let this host help, use paths that are relative to the working directory."
+
+
+class StrayPaths:
+    """The refusal of such paths, which lead to the host's own disk. What a call wrote there would never come back.
+
+    Attributes:
+        error: The first refusal since this was reset. A call may have caught it.
+    """
+
+    def __init__(self, shared: Sequence[str], prefix: str) -> None:
+        self._shared: Final = shared if prefix else ()
+        self._own: Final = (prefix, sys.prefix, sys.base_prefix, os.environ["TMPDIR"])
+        self.error: ConfigurationError | None = None
+
+    def may_hide_output(self) -> bool:
+        """Return whether the host has one of the paths itself. A C library could write there without an audit event."""
+        return any(posix.access(path, os.F_OK) for path in self._shared)
+
+    def check(self, event: str, args: tuple[Any, ...]) -> None:
+        if not self._shared or event not in _EVENTS:
+            return
+        values = [one for arg in args for one in (arg if type(arg) in (list, tuple) else [arg])]
+        texts = [os.fsdecode(one) for one in values if isinstance(one, str | bytes | os.PathLike)]
+        if event in ("os.system", "subprocess.Popen"):
+            texts += [word.rpartition("=")[2].strip("\"'<>") for text in texts for word in text.split()]
+        for path in map(os.path.normpath, texts):
+            # Tracebacks and warnings look for the source at the caller's paths.
+            if find_root(path, self._shared) and not find_root(path, self._own) and not path.endswith(".py"):
+                error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
+                self.error = self.error or error
+                raise error
