@@ -67,9 +67,7 @@ def find_packages(kind: str, name: str) -> list[Distribution]:
 
 def find_differences(kind: str, name: str, project: Project) -> Iterator[Difference]:
     """Yield the differences that an observation shows, apart from packages."""
-    if "\0" in name:
-        return
-    if kind == Kind.WRITTEN and project.is_in_place and any(_find_paths(kind, name, project)):  # it is shared
+    if "\0" in name or _is_written_in_place(kind, name, project):
         return
     if kind in (Kind.WRITTEN, Kind.READ_ONLY, Kind.ATTRIBUTES):
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
@@ -83,6 +81,11 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         yield from (Difference(Kind.VARIABLE, one) for one in _compare_variables(name) if one not in MACHINE_VARIABLES)
     elif kind in _PATH_KINDS and (path := next(_find_paths(kind, name, project), None)):
         yield Difference(_PATH_KINDS[kind], show_path(Path(path)))
+
+
+def _is_written_in_place(kind: str, name: str, project: Project) -> bool:
+    """Return whether a host has written a file that this machine sees too."""
+    return kind == Kind.WRITTEN and project.is_in_place and any(_find_paths(kind, name, project))
 
 
 def _is_module_name(name: str) -> bool:

@@ -40,13 +40,17 @@ class StrayPaths:
     def check(self, event: str, args: tuple[Any, ...]) -> None:
         if not self._shared or event not in _EVENTS:
             return
-        values = [one for arg in args for one in (arg if type(arg) in (list, tuple) else [arg])]
-        texts = [os.fsdecode(one) for one in values if isinstance(one, str | bytes | os.PathLike)]
-        if event in ("os.system", "subprocess.Popen"):
-            texts += [word.rpartition("=")[2].strip("\"'<>") for text in texts for word in text.split()]
-        for path in map(os.path.normpath, texts):
+        for path in _list_paths(event, args):
             # Tracebacks and warnings look for the source at the caller's paths.
             if find_root(path, self._shared) and not find_root(path, self._own) and not path.endswith(".py"):
                 error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
                 self.error = self.error or error
                 raise error
+
+
+def _list_paths(event: str, args: tuple[Any, ...]) -> list[str]:
+    values = [one for arg in args for one in (arg if type(arg) in (list, tuple) else [arg])]
+    texts = [os.fsdecode(one) for one in values if isinstance(one, str | bytes | os.PathLike)]
+    if event in ("os.system", "subprocess.Popen"):
+        texts += [word.rpartition("=")[2].strip("\"'<>") for text in texts for word in text.split()]
+    return [os.path.normpath(text) for text in texts]

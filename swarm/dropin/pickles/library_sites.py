@@ -20,7 +20,7 @@ from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_values import Address
 from swarm.dropin.pickles.state import is_own
-from swarm.dropin.pickles.stores import Store, list_stores, resolve
+from swarm.dropin.pickles.stores import list_stores, resolve
 from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 
 __all__: list[str] = []
@@ -125,26 +125,28 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
     is_repeated = function is abc.ABCMeta.register and site.passes_own_code()  # ``Definitions`` does that
     if is_repeated or _EXCLUDED.match(str(getattr(function, "__module__", None))):
         return
-    stores = _list_library_stores(site) if is_used(target.module) else []
-    variables = tuple(_normalize(Variable(*store.place)) for store in stores)
-    sources = frozenset(name for store in stores for name in store.sources)
+    if is_used(target.module):
+        site = _add_stores(site)
+    variables = site.variables
     is_registration = name.startswith("register") and bool(use.arguments)
     if is_registration or _has_setter_name(name):
         variables += _list_set_variables(function) or _find_getter(target, use)
     if is_registration:
         variables += _list_registries(function)
     is_setter = use.argument_count is not None and _SETTER.match(name) is not None
-    yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration, sources=sources)
+    yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration)
 
 
 def _has_setter_name(name: str) -> bool:
     return bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
 
 
-def _list_library_stores(site: Site) -> list[Store]:
-    """Return the statements that store a call's arguments in a library's variables."""
+def _add_stores(site: Site) -> Site:
+    """Return a call's site with the variables in which it stores its arguments."""
     stores = list_stores(site.use, get_namespace(site.module))
-    return [store for store in stores if store.has_argument and _is_library(Variable(*store.place))]
+    kept = [store for store in stores if store.has_argument and _is_library(Variable(*store.place))]
+    variables = tuple(_normalize(Variable(*store.place)) for store in kept)
+    return site._replace(variables=variables, sources=frozenset(name for store in kept for name in store.sources))
 
 
 def _list_registries(function: object) -> tuple[Variable, ...]:
