@@ -67,8 +67,11 @@ def find_packages(kind: str, name: str) -> list[Distribution]:
 
 def find_differences(kind: str, name: str, project: Project) -> Iterator[Difference]:
     """Yield the differences that an observation shows, apart from packages."""
-    if "\0" in name or _is_written_in_place(kind, name, project):
-        return
+    if "\0" not in name and not _is_written_in_place(kind, name, project):
+        yield from _compare(kind, name, project)
+
+
+def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
     if kind in (Kind.WRITTEN, Kind.READ_ONLY, Kind.ATTRIBUTES):
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
