@@ -10,7 +10,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future, process
+from concurrent.futures import Executor, Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -98,6 +98,10 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             return super().map(fn, *iterables, timeout=timeout, chunksize=chunksize)
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
+        if buffersize is None and getattr(self.submit, "__func__", None) is not ProcessPoolExecutor.submit:
+            # The standard method calls ``submit``, so tqdm and others replace that to watch the calls.
+            standard = Executor.map if chunksize == 1 else process.ProcessPoolExecutor.map
+            return standard(self, fn, *iterables, timeout=timeout, chunksize=chunksize)
         if buffersize is not None and not isinstance(buffersize, int):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:

@@ -139,7 +139,7 @@ class Replay:
         if self._values[0] != attempt.task:
             data = runs.journal.read_values(attempt.task)
             if data is None:
-                return "they failed, or their results were too large to keep"
+                return "they failed or were interrupted, or their results were too large"
             try:
                 self._values = (attempt.task, pickle.loads(data))  # noqa: S301 -- the user's own journal
             except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything

@@ -8,7 +8,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -122,8 +122,11 @@ class Bundle:
             self._notices.add_packages(self._function, [one.name for one in lacking], added)
         return False
 
-    def list_packages(self, version: ContentRef) -> frozenset[str]:
-        return self._packages[version]
+    def select_lacking(
+        self, providers: Iterable[Distribution], report: EnvironmentReport, used: ContentRef
+    ) -> list[Distribution]:
+        """Return those of some packages that a call did not have. In place, it has this machine's environment."""
+        return [] if report.is_in_place else [one for one in providers if one.name not in self._packages[used]]
 
     def add_packages(self, distributions: Collection[Distribution]) -> bool:
         """Add optional packages, and return whether ``ref`` now has all of them."""
@@ -162,9 +165,8 @@ class Bundle:
                 self._providers[kind, name] = find_packages(kind, name)
                 differences += find_differences(kind, name, self.project)
                 self._comparing_s += time.thread_time() - started_at
-            for provider in self._providers[kind, name]:
-                if provider.name not in self._packages[used]:
-                    yield provider, name
+            for provider in self.select_lacking(self._providers[kind, name], report, used):
+                yield provider, name
         self._notices.add_differences(self._function, differences)
 
     def _add(self, distributions: Collection[Distribution]) -> None:

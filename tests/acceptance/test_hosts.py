@@ -87,6 +87,27 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     assert not list(caller.directory.parent.glob("config/*"))  # the user is not logged in
 
 
+def test_calls_in_place_lack_no_package_and_a_replaced_submit_sees_them(caller):
+    program = """
+        import concurrent.futures, numpy
+
+        class Executor(concurrent.futures.ProcessPoolExecutor):
+            def submit(self, *args):
+                print("submitted")
+                return super().submit(*args)
+
+        def add(count):
+            return int(numpy.ones(count).sum())
+
+        with Executor() as pool:
+            print(list(pool.map(add, [1, 2])), list(pool.map(add, [3, 4, 5], chunksize=2)))
+    """
+    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": program})
+
+    assert done.stdout == 4 * "submitted\n" + "[1, 2] [3, 4, 5]\n", done.stderr
+    assert "numpy" not in done.stderr
+
+
 def test_a_call_that_loses_its_host_runs_again_and_its_file_is_named(caller):
     program = """
         import multiprocessing, os, psutil, time

@@ -17,12 +17,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from packaging import tags
+from packaging.requirements import Requirement
 
 from swarm.code.indexes import Indexes
 from swarm.dropin.hosts.downloads import download, ensure_cached
 from swarm.dropin.hosts.shell import HostError
 from swarm.errors import ConfigurationError
-from swarm.functions.distributions import list_installed
+from swarm.functions.distributions import list_installed, normalize_name
 from swarm.functions.runtime import locate_module
 
 if sys.version_info >= (3, 14):
@@ -48,6 +49,11 @@ PEER_PACKAGES: Final = (
     *("py-multihash", "pylsqpack", "pynacl", "pyopenssl", "python-baseconv", "service-identity", "trio-typing"),
     *("websockets", "zeroconf"),
 )
+#: Those packages require these, but do not import them in a worker.
+_UNUSED_PACKAGES: Final = (
+    *("grpcio", "importlib-metadata", "lru-dict", "mypy-extensions", "mypy-protobuf", "rpcudp", "six"),
+    "types-requests",
+)
 #: conda-forge builds bubblewrap for glibc 2.17 and later, and it finds its library in any directory.
 _SANDBOX_CHANNEL: Final = "https://conda.anaconda.org/conda-forge/linux-64"
 _SANDBOX_PACKAGES: Final = {
@@ -64,6 +70,7 @@ _FROM_3_14: Final = (
     *("annotated-types", "cytoolz", "eth-keys", "eth-typing", "eth-utils", "pydantic", "pydantic-core", "toolz"),
     "typing-inspection",
 )
+_HOST_MARKERS: Final = {"extra": "", "os_name": "posix", "platform_system": "Linux", "sys_platform": "linux"}
 _TOP: Final = "files"
 
 
@@ -131,9 +138,26 @@ def describe_peer(python: str, platform: Platform) -> Archive | None:
 def _describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
     """Return some of this project's dependencies, in the versions that it has here."""
     installed = list_installed()
+    names = _add_new_requirements(names)
     versions = {name: installed[name].version for name in names if name in installed}
     write = functools.partial(_pack_packages, names, python, platform)
     return Archive(_name("packages", [names, versions, python, platform.uv_name]), title, write)
+
+
+def _add_new_requirements(names: Sequence[str]) -> list[str]:
+    """Add what the installed versions of some packages require beyond the lists, which are for the tested versions."""
+    installed = list_installed()
+    known = {*WORKER_PACKAGES, *PEER_PACKAGES, *_UNUSED_PACKAGES, *names}
+    found = list(names)
+    for name in found:
+        metadata = installed[name].read("METADATA").partition("\n\n")[0] if name in installed else ""
+        for text in re.findall(r"(?m)^Requires-Dist: ((?:(?!extra ==).)+)$", metadata):
+            requirement = Requirement(text)
+            required = normalize_name(requirement.name)
+            if required not in known and (requirement.marker is None or requirement.marker.evaluate(_HOST_MARKERS)):
+                known.add(required)
+                found.append(required)
+    return found
 
 
 @functools.cache

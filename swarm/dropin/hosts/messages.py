@@ -61,8 +61,13 @@ class Messages:
             asyncio.get_running_loop().call_later(_RETRY_S, self._flush)
             return
         with contextlib.suppress(OSError):
-            os.write(_STDERR, "".join(self._waiting).encode(errors="replace"))
+            os.write(_STDERR, "".join([_start_line(), *self._waiting]).encode(errors="replace"))
         self._waiting.clear()
+
+
+def _start_line() -> str:
+    """Return the text that ends a terminal's unfinished line, such as a progress bar. It wraps only within one."""
+    return f"{' ' * os.get_terminal_size(_STDERR).columns}\r\x1b[K" if os.isatty(_STDERR) else ""
 
 
 def _describe_losses(hosts: Collection[str], files: Collection[str]) -> str:

@@ -54,6 +54,7 @@ _FIRST_PIECE_BYTES: Final = 400_000
 _MAX_PIECE_BYTES: Final = 16_000_000
 _PIECE_S: Final = 1.5
 _KEPT_LINES: Final = 50
+_COMMAND_HINT: Final = "A value of --on with a space is a command. Separate hosts with commas."
 _MAX_LINE_BYTES: Final = 1_000_000
 #: The time that a command gets to exit after its input has closed, and then after SIGTERM.
 _EXIT_S: Final = 3.0
@@ -91,7 +92,7 @@ class Shell:
                 *command, stdin=pipe, stdout=pipe, stderr=pipe, env=variables, limit=_MAX_LINE_BYTES
             )
         except OSError as exc:
-            raise HostError(f"cannot run {command[0]}: {exc.strerror}") from None
+            raise HostError(f"cannot run {command[0]}: {exc.strerror}", hint=_COMMAND_HINT) from None
         return cls(process, has_guard=QUEUE_GUARD in command)
 
     async def wait_for_start(self) -> None:

@@ -207,7 +207,7 @@ class Gaps:
                     list(find_differences(kind, name, bundle.project)),
                 )
             providers, differences = self._compared.get((kind, name), ([], []))
-            lacking.update(one for one in providers if one.name not in bundle.list_packages(used))
+            lacking.update(bundle.select_lacking(providers, report, used))
             # The variables of a dotenv file are sent or withheld one by one.
             found += (one for one in differences if not (one.kind is Kind.PATH and is_dotenv(Path(one.name))))
         if found:

@@ -40,6 +40,17 @@ def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
     assert needed - OPTIONAL - set(listed) == set()
 
 
+def test_a_new_dependency_of_a_later_version_is_sent_too(tmp_path, monkeypatch):
+    for name, required in {"w3lib-99": ["added>=1", "other; extra == 'test'", "six"], "added-1": ["inner"]}.items():
+        (tmp_path / f"{name}.dist-info").mkdir()
+        (tmp_path / f"{name}.dist-info/METADATA").write_text("".join(f"Requires-Dist: {one}\n" for one in required))
+    monkeypatch.syspath_prepend(tmp_path)
+
+    _, packages = archives.describe_worker("3.12", archives.Platform("x86_64", 36))
+
+    assert set(packages.write.args[0]) - set(archives.WORKER_PACKAGES) == {"added", "inner"}
+
+
 def test_a_wheel_fits_only_a_host_with_its_processor_and_c_library():
     def fits(tag, platform):
         return tag in map(str, platform.list_tags("3.12"))
