@@ -12,6 +12,7 @@ from typing import Final
 
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.terminal import escape_text
+from swarm.pool.log import start_line
 
 __all__: list[str] = []
 
@@ -61,13 +62,8 @@ class Messages:
             asyncio.get_running_loop().call_later(_RETRY_S, self._flush)
             return
         with contextlib.suppress(OSError):
-            os.write(_STDERR, "".join([_start_line(), *self._waiting]).encode(errors="replace"))
+            os.write(_STDERR, "".join([start_line(), *self._waiting]).encode(errors="replace"))
         self._waiting.clear()
-
-
-def _start_line() -> str:
-    """Return the text that ends a terminal's unfinished line, such as a progress bar. It wraps only within one."""
-    return f"{' ' * os.get_terminal_size(_STDERR).columns}\r\x1b[K" if os.isatty(_STDERR) else ""
 
 
 def _describe_losses(hosts: Collection[str], files: Collection[str]) -> str:

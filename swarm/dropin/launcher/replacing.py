@@ -30,7 +30,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
-from swarm.pool.log import POOL_LOG
+from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
 
 __all__: list[str] = []
@@ -145,7 +145,7 @@ def _detach_logger(logger: logging.Logger) -> None:
     vars(logger)["manager"] = logging.Manager(logging.root)
     logger.propagate = False
     logger.setLevel(logging.WARNING)
-    logger.addHandler(logging.StreamHandler())
+    logger.addHandler(LineHandler())
 
 
 class _JoblibFinder:
