@@ -156,6 +156,12 @@ def pending_call():
     return PendingCall(0, definition, InstalledRoute.for_function(definition), None, None, "t0")
 
 
+@pytest.fixture(autouse=True)
+def _inline_stamps(monkeypatch):
+    """An upload of the stamps would wait for a permit, and their size depends on what this module imports."""
+    monkeypatch.setattr("swarm.pool.sent_code.MAX_INLINE_STAMPS_BYTES", 2000)
+
+
 @pytest.fixture
 def client():
     client = FakeClient()
