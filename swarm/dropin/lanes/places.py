@@ -268,9 +268,12 @@ class OtherMachines(SharedSwarm):
         if support is not None and support.workers:
             self.lacks_python = False
             self._record_workers(support, count)
-        elif self.gaps is not None and self.are_isolated:
-            others = count(labels=[label for label in labels if label != _PYTHON_LABEL])
-            self.lacks_python = others is not None and others.workers > 0
+        elif self.gaps is not None:
+            wider = [label for label in labels if label != _PYTHON_LABEL]
+            others = count(labels=wider)
+            # A worker that drops the label between two counts seems not to be isolated, so count those again.
+            isolated = others if self.are_isolated else count(labels=[*wider, ISOLATED_LABEL])
+            self.lacks_python = others is not None and isolated is not None and 0 < others.workers == isolated.workers
 
     def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport | None]) -> None:
         if self.stragglers is not None or self.gaps is not None:
