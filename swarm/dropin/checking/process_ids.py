@@ -12,12 +12,13 @@ from typing import Final
 
 __all__: list[str] = []
 
-#: The names of functions, parameters and variables that take a seed, a path or a command.
+#: The names of functions, parameters and variables that take a seed or a path.
 _NEEDS_UNIQUE: Final = re.compile(
-    r"seed|rng|random|prngkey|pcg64|mt19937|philox|path|file|folder|dirs?\b|open\b|save|^to_|fix$|connect"
-    r"|^(run|system|call|check_call|check_output)$",
+    r"seed|rng|random|prngkey|pcg64|mt19937|philox|path|file|folder|dirs?\b|open\b|save|^to_|fix$|connect",
     re.IGNORECASE,
 )
+#: The functions that may get a seed or a path in any argument.
+_TAKES_PATHS: Final = re.compile(r"path\.join$|^(os\.system|subprocess\.\w+)$")
 #: The end of a file's name in a template.
 _SUFFIX: Final = re.compile(r"\.[a-z]\w{0,6}$")
 
@@ -81,7 +82,7 @@ def _list_arguments(node: ast.AST) -> Iterator[tuple[str, ast.expr]]:
     if isinstance(node, ast.Call):
         yield from ((_get_name(node.func), argument) for argument in node.args[:1])
         yield from ((keyword.arg or "", keyword.value) for keyword in node.keywords)
-        if ast.unparse(node.func).endswith("path.join"):
+        if _TAKES_PATHS.search(ast.unparse(node.func)):
             yield from (("path", argument) for argument in node.args)
 
 

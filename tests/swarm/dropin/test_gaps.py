@@ -94,6 +94,10 @@ def seed_a_command():
     subprocess.run(["simulate", "--seed", str(os.getpid())], check=True)
 
 
+def run():
+    return os.getpid()
+
+
 def measure_memory():
     return psutil.Process(os.getpid()).memory_info().rss / 2**20
 
@@ -117,6 +121,7 @@ def join_a_path():
         ([record], False),
         ([mix], False),
         ([measure_memory], False),
+        ([run], False),
         ([seed_directly], True),
         ([simulate, seed_through_a_parameter], True),
         ([seed_a_command], True),
