@@ -40,9 +40,10 @@ class StrayPaths:
     def check(self, event: str, args: tuple[Any, ...]) -> None:
         if not self._shared or event not in _EVENTS:
             return
+        if event == "open" and str(args[0]).endswith(".py") and not args[2] & os.O_ACCMODE:
+            return  # tracebacks and warnings look for the source at the caller's paths
         for path in _list_paths(event, args):
-            # Tracebacks and warnings look for the source at the caller's paths.
-            if find_root(path, self._shared) and not find_root(path, self._own) and not path.endswith(".py"):
+            if find_root(path, self._shared) and not find_root(path, self._own):
                 error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
                 self.error = self.error or error
                 raise error
