@@ -29,7 +29,7 @@ class Caveats:
     """One pool's warnings of the ways in which workers differ. Its calls may yet all run on this machine."""
 
     def __init__(self) -> None:
-        self.held: Final[list[str]] = []
+        self.held: Final[dict[str, None]] = {}
         self.is_released = False
 
     @contextlib.contextmanager
@@ -48,6 +48,7 @@ class Caveats:
         self.is_released = True
         for message in self.held.copy():
             NOTICES.add(message)
+            self.held.pop(message, None)
 
 
 NOTICES: Final = Notices(
@@ -73,8 +74,8 @@ def add_caveat(difference: str, remedy: str = "") -> None:
     caveats = _holder.get()
     if caveats is None or caveats.is_released:
         NOTICES.add(message)
-    elif message not in caveats.held:
-        caveats.held.append(message)
+    else:
+        caveats.held[message] = None
 
 
 def explain_stay(subject: str, reason: str, remedy: str = "") -> str:

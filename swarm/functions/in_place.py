@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from swarm.content.layout import Layout, find_root
 from swarm.errors import ConfigurationError
+from swarm.functions.unshared import read_mounts
 from swarm.functions.wrappers import find_caller
 
 __all__: list[str] = []
@@ -45,7 +46,8 @@ class InPlace:
         self._copies: Final = {
             os.path.join(root, name): str(code / name) for root, names in layout.code.items() for name in names
         }
-        self._mounts: Final = _read_mounts()
+        #: Inner mount points come first, and the root directory is the empty string.
+        self._mounts: Final = {path.rstrip("/"): kind for path, kind in sorted(read_mounts().items(), reverse=True)}
         self._shared_mounts: Final = set(map(self._find_mount, paths))
         self._is_fork: Callable[[], bool] | None = None
         os.chdir(layout.directory)
@@ -118,10 +120,3 @@ def _refuse(action: str) -> None:
         f"importing the program's modules again would {action}",
         hint="Move that statement into a function, and call it from the script.",
     )
-
-
-def _read_mounts() -> dict[str, str]:
-    """Return the type of each mount point, inner ones first. The root directory's is the empty string."""
-    rows = [line.split() for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).splitlines()]
-    types = {row[1].replace("\\040", " ").rstrip("/"): row[2] for row in rows}
-    return dict(sorted(types.items(), reverse=True))

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER
-from swarm.functions.unshared import list_mount_points
+from swarm.functions.unshared import read_mounts
 from swarm.functions.view import View
 from swarm.process.platform import AUTOGROUP_INTERVAL_S, SIGNAL_BASE, is_fork_safe, lower_priority, set_session_niceness
 
@@ -163,7 +163,7 @@ class _Files:
 
     def __init__(self) -> None:
         self._upper: Final = UPPER_LAYER if posix.access(UPPER_LAYER, os.F_OK) else ""
-        self._mount_points: Final = set(list_mount_points())
+        self._mount_points: Final = set(read_mounts())
         self._stamps: Final = self._list_stamps()
 
     def restore(self) -> bool:

@@ -35,7 +35,7 @@ class UnsharedFiles:
         self._layout: Final = layout
         self._upper: Final = upper
         self._temporary: Final = os.environ["TMPDIR"]
-        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *list_mount_points()}
+        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *read_mounts()}
         self._stamps: Final[dict[str, tuple[int, ...]]] = {}
         self._outputs: Final[set[str]] = set()
         self.discard_changes()
@@ -133,6 +133,7 @@ def _list_scratch_variables() -> Iterator[str]:
                 yield os.path.abspath(os.fsdecode(value))
 
 
-def list_mount_points() -> Iterator[str]:
-    for line in Path("/proc/self/mounts").read_bytes().splitlines():
-        yield os.fsdecode(line.split()[1].replace(rb"\040", b" "))
+def read_mounts() -> dict[str, str]:
+    """Return the type of the file system at each mount point."""
+    rows = (line.split() for line in Path("/proc/self/mounts").read_bytes().splitlines())
+    return {os.fsdecode(row[1].replace(rb"\040", b" ")): os.fsdecode(row[2]) for row in rows}

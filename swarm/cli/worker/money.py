@@ -104,7 +104,7 @@ def wallet(as_json: bool, **options: Any) -> None:
     from swarm.protocol.identity import read_address
     from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_unpaid
 
-    settings = _load_settings(options)
+    settings = load_settings(options)
     directory = settings.data.expanduser()
     address = read_address(directory)
     accounts = _read_accounts(directory)
@@ -203,7 +203,7 @@ def redeem(
     from swarm.protocol.identity import ETH_FILE, read_eth_key
 
     confirm_payment = _make_confirmer(yes, max_gas_cost)
-    settings = _load_settings(options)
+    settings = load_settings(options)
     directory = settings.data.expanduser()
     if show and not workers:
         print_vouchers(stored for _, stored in _read_accounts(directory) if stored is not None)
@@ -296,7 +296,7 @@ def release(yes: bool, max_gas_cost: str | None, **options: Any) -> None:
     from swarm.protocol.identity import read_address, read_eth_key
 
     confirm_payment = _make_confirmer(yes, max_gas_cost)
-    settings = _load_settings(options)
+    settings = load_settings(options)
     directory = settings.data.expanduser()
     address, key = read_address(directory), read_eth_key(directory)
     accounts = _read_accounts(directory)
@@ -362,7 +362,7 @@ def withdraw(
             hint="copy it from your wallet without changing its case",
         )
     confirm_payment = _make_confirmer(yes, max_gas_cost)
-    settings = _load_settings(options)
+    settings = load_settings(options)
     directory = settings.data.expanduser()
     key = read_eth_key(directory) if key_file is None else _gas_key(key_file)
     stored = _read_accounts(directory)
@@ -424,10 +424,6 @@ def _gas_key(file: Path) -> bytes:
     if body is None:
         raise ConfigurationError(f"file not found: {file}", hint="--key-file must be a file with 64 hex digits")
     return parse_private_key(body.decode(errors="replace"), place=file)
-
-
-def _load_settings(options: Mapping[str, Any]) -> WorkerSettings:
-    return load_settings(options)
 
 
 def _read_accounts(directory: Path) -> list[tuple[StoredAccount, StoredVoucher | None]]:

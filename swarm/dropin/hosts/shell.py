@@ -92,7 +92,8 @@ class Shell:
                 *command, stdin=pipe, stdout=pipe, stderr=pipe, env=variables, limit=_MAX_LINE_BYTES
             )
         except OSError as exc:
-            raise HostError(f"cannot run {command[0]}: {exc.strerror}", hint=_COMMAND_HINT) from None
+            hint = None if command[0] == "ssh" else _COMMAND_HINT
+            raise HostError(f"cannot run {command[0]}: {exc.strerror}", hint=hint) from None
         return cls(process, has_guard=QUEUE_GUARD in command)
 
     async def wait_for_start(self) -> None:
