@@ -15,6 +15,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_version
 
 from swarm.code.bundle import Lock
+from swarm.code.copying import Copying, can_copy
 from swarm.code.declarations import Declaration, read_declaration
 from swarm.code.indexes import Indexes, NoSolution
 from swarm.code.releases import Release, compare_release
@@ -38,6 +39,7 @@ class Dependencies:
     Attributes:
         source: Where the lock comes from, such as ``uv.lock``.
         as_files: The distributions that have no wheel, and are sent with the code instead.
+        compiled: Those that have no wheel, and are sent as they are installed.
         pythons: The supported versions of Python that the project allows.
         compared: The releases that were compared with the installed ones, each with its warning, if any.
         releases: The lock's entries, with their URLs.
@@ -48,6 +50,7 @@ class Dependencies:
     as_files: tuple[Distribution, ...]
     pythons: tuple[str, ...]
     warnings: tuple[str, ...]
+    compiled: tuple[Distribution, ...] = ()
     compared: Mapping[Release, str | None] = attrs.field(factory=dict, eq=False)
     releases: Sequence[Release] = attrs.field(default=(), eq=False)
 
@@ -67,6 +70,8 @@ def collect_dependencies(
     imported: Collection[Distribution],
     optional: Collection[Distribution],
     earlier: Dependencies | None = None,
+    *,
+    copying: Copying = Copying.NEVER,
 ) -> Dependencies:
     """Decide how each package reaches workers.
 
@@ -75,6 +80,7 @@ def collect_dependencies(
         imported: The distributions that the code imports.
         optional: Further distributions. They are locked if an index has them, and are never sent as files.
         earlier: A result for the same bundle, whose comparisons are not repeated.
+        copying: Whether a compiled package without a wheel may be sent.
 
     Raises:
         ConfigurationError: Workers cannot get the program's packages.
@@ -82,7 +88,8 @@ def collect_dependencies(
     indexes = Indexes(Path.cwd() if file is None else file.parent)
     try:
         declared = Declaration() if file is None else read_declaration(file, indexes)
-        return _collect(declared, imported, optional, indexes, earlier)
+        may_copy = copying is Copying.IF_USEFUL or (copying is Copying.IF_REQUIRED and declared.source is None)
+        return _collect(declared, imported, optional, indexes, earlier, may_copy=may_copy)
     except (ValueError, msgspec.ValidationError) as exc:
         raise ConfigurationError(f"the dependencies of {file} are invalid: {exc}") from None
 
@@ -93,6 +100,8 @@ def _collect(
     optional: Collection[Distribution],
     indexes: Indexes,
     earlier: Dependencies | None,
+    *,
+    may_copy: bool,
 ) -> Dependencies:
     required = list_required([*imported, *_list_declared(declared)])
     if declared.source is None:
@@ -106,12 +115,15 @@ def _collect(
         releases = _resolve(declared, wanted, excluded, Resolver(indexes))
     chosen = {release.name: release for release in releases if release.applies(declared.groups)}
     unlocked = [wanted[name] for name in sorted(wanted.keys() & required.keys() - chosen.keys())]
-    warnings = [*declared.warnings, *_check_unlocked(unlocked, declared), *_check_versions(chosen, wanted)]
+    compiled = tuple(filter(can_copy, unlocked)) if may_copy else ()
+    lacking = [one for one in unlocked if one not in compiled]
+    warnings = [*declared.warnings, *_check_unlocked(lacking, declared), *_check_versions(chosen, wanted)]
     compared = _compare(chosen, wanted, indexes, {} if earlier is None else earlier.compared)
     return Dependencies(
         lock=Lock(tuple(map(Release.to_package, releases)), groups=declared.groups),
         source=declared.source or "the installed versions",
         as_files=tuple(one for one in unlocked if one.is_pure),
+        compiled=compiled,
         pythons=_list_pythons(declared.requires_python),
         warnings=(*warnings, *filter(None, compared.values())),
         compared=compared,

@@ -1,6 +1,6 @@
 """The comparison of a worker's observations with the caller's machine.
 
-The observations are untrusted. They are only looked up: nothing is imported, read or sent because of them.
+The observations are untrusted. They are only looked up: nothing is imported or read because of them.
 """
 
 from __future__ import annotations
@@ -17,6 +17,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from swarm.code.conda import CondaEnvironment, find_environment
+from swarm.code.copying import Copying
+from swarm.code.installed import Provider
 from swarm.code.packing import Project
 from swarm.code.usage import find_distribution
 from swarm.content.environment import (
@@ -53,8 +56,10 @@ class Difference(NamedTuple):
     name: str
 
 
-def find_packages(kind: str, name: str) -> list[Distribution]:
-    """Return the installed distributions from an index that have what a worker looked for."""
+def find_providers(kind: str, name: str, project: Project) -> list[Provider]:
+    """Return the distributions from an index, or the conda environment, that have what a worker looked for."""
+    if environment := _find_conda_environment(kind, name, project):
+        return [environment]
     found: list[Distribution | None] = []
     if kind == Kind.MODULE and _is_module_name(name):
         found = [find_distribution(name) or _find_namespace_member(name)]
@@ -67,8 +72,21 @@ def find_packages(kind: str, name: str) -> list[Distribution]:
 
 def find_differences(kind: str, name: str, project: Project) -> Iterator[Difference]:
     """Yield the differences that an observation shows, apart from packages."""
-    if "\0" not in name and not _is_written_in_place(kind, name, project):
-        yield from _compare(kind, name, project)
+    if "\0" in name or _is_written_in_place(kind, name, project) or _find_conda_environment(kind, name, project):
+        return
+    yield from _compare(kind, name, project)
+
+
+def _find_conda_environment(kind: str, name: str, project: Project) -> CondaEnvironment | None:
+    """Return the environment that has a missing program or file, if it may be sent."""
+    if project.copying is not Copying.IF_USEFUL or "\0" in name:
+        return None
+    path = None
+    if kind == Kind.PROGRAM:
+        path = shutil.which(name)
+    elif kind == Kind.PATH:
+        path = next(_find_paths(kind, name, project), None)
+    return None if path is None else find_environment(os.path.abspath(path))
 
 
 def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
@@ -157,9 +175,9 @@ def _find_paths(kind: str, name: str, project: Project) -> Iterator[str]:
 
 def _select_unsent(paths: Iterator[str], directory: str, project: Project) -> Iterator[str]:
     sent = {os.path.join(directory, part) for path in project.files for part in (path, *path.parents)}
-    shared = []
+    shared = list(project.installed.mounts)
     if project.layout is not None:
-        shared = [*project.layout.shared, *project.layout.links]
+        shared += (*project.layout.shared, *project.layout.links)
         sent.update(str(part) for path in project.layout.list_paths() for part in (path, *Path(path).parents))
     return (path for path in paths if path not in sent and not find_root(path, shared))
 

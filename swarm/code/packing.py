@@ -14,12 +14,17 @@ import attrs
 import msgspec
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES
-from swarm.code.dependencies import IN_PLACE, Dependencies, collect_dependencies
+from swarm.code.conda import find_own_environment
+from swarm.code.copying import Copying, can_copy
+from swarm.code.dependencies import IN_PLACE, Dependencies
 from swarm.code.ignores import Ignores
-from swarm.code.selection import Selection
+from swarm.code.installed import Installed, Provider, choose_packages, select_copyable
+from swarm.code.selection import COMPILED_SUFFIX, Selection
 from swarm.code.usage import list_referenced, list_required
+from swarm.content.installed import INSTALLATION_FILE, Installation
 from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
 from swarm.content.locations import Location
+from swarm.content.manifest import ContentRef
 from swarm.content.trees import measure_member
 from swarm.formatting.secrets import remove_url_credentials
 from swarm.functions.distributions import (
@@ -54,6 +59,9 @@ class Project:
         file: The module of the first function, if that belongs to the project.
         imported: The distributions that the code imports.
         layout: The paths that the sandbox should reproduce, if any.
+        installed: The packages that travel as they are installed.
+        installation: How workers use those and the compiled modules. It is set once they have been uploaded.
+        archive: The input that has those packages.
     """
 
     files: Mapping[Path, Path]
@@ -66,6 +74,15 @@ class Project:
     file: Path | None
     imported: frozenset[Distribution]
     layout: Layout | None = None
+    copying: Copying = Copying.NEVER
+    installed: Installed = attrs.field(factory=Installed)
+    installation: Installation | None = None
+    archive: ContentRef | None = None
+
+    @property
+    def package_names(self) -> frozenset[str]:
+        """The names of the providers that workers get."""
+        return self.dependencies.names | self.installed.names
 
     @property
     def is_in_place(self) -> bool:
@@ -84,13 +101,37 @@ class Project:
         layout = msgspec.structs.replace(layout, code=code)
         return attrs.evolve(self, layout=layout) if all(map(is_reproducible, layout.list_paths())) else self
 
-    def add_optional(self, distributions: Collection[Distribution]) -> Project:
-        """Return a copy whose lock also has some packages, and those that its libraries have loaded."""
+    def add_optional(self, providers: Collection[Provider]) -> Project:
+        """Return a copy that also has some packages, and those that its libraries have loaded."""
+        distributions = {one for one in providers if isinstance(one, Distribution)}
         optional = {*distributions, *list_referenced(list_required(self.imported).values())}
-        if not optional or self.is_in_place:
+        if not (optional or providers) or self.is_in_place:
             return self
-        dependencies = collect_dependencies(self.file, self.imported, optional, self.dependencies)
-        return attrs.evolve(self, dependencies=dependencies)
+        if self.copying is not Copying.IF_USEFUL:
+            return self._choose_packages(optional, ())
+        project = self._choose_packages(optional, {*providers} - distributions)
+        if compiled := select_copyable(one for one in distributions if one.name not in project.package_names):
+            return project._choose_packages(optional, compiled)
+        return project
+
+    def has_module(self, module: Module) -> bool:
+        """Return whether workers get one of the project's modules."""
+        return module.path in self.files or str(module.file) in self.installed.paths
+
+    def list_compiled(self) -> list[Path]:
+        """Return the project's compiled modules, which need a worker that fits."""
+        if self.copying is not Copying.IF_USEFUL:
+            return []
+        return [path for path in self.files if path.suffix == COMPILED_SUFFIX]
+
+    def _choose_packages(self, optional: Collection[Distribution], copied: Collection[Provider]) -> Project:
+        copied = {*copied, *self.installed.environments, *self.installed.distributions}
+        dependencies, installed = choose_packages(
+            self.file, self.imported, optional, self.copying, copied=copied, earlier=self.dependencies
+        )
+        if installed == self.installed:  # its files have been listed
+            installed = self.installed
+        return attrs.evolve(self, dependencies=dependencies, installed=installed)
 
     def list_words(self) -> set[str]:
         """Return the words with which the modules may name an environment variable."""
@@ -102,6 +143,8 @@ class Project:
         (directory / LOCK_FILE).write_bytes(msgspec.json.encode(self.dependencies.lock))
         if self.layout is not None:
             (directory / LAYOUT_FILE).write_bytes(self.layout.encode())
+        if self.installation is not None:
+            (directory / INSTALLATION_FILE).write_bytes(self.installation.encode())
         if self.argv:
             (directory / ARGUMENTS_FILE).write_text(json.dumps(self.argv))
         (directory / CODE_DIRECTORY).mkdir()
@@ -118,6 +161,7 @@ def collect_project(
     is_shared: Callable[[Path], bool] = lambda _: False,
     *,
     is_in_place: bool = False,
+    copying: Copying = Copying.NEVER,
 ) -> Project:
     """Select the files and packages that some functions need.
 
@@ -129,16 +173,24 @@ def collect_project(
         OSError: A file cannot be read.
     """
     with contextlib.ExitStack() as resources:
-        selection = Selection(Ignores(resources), is_shared)
-        modules = _select_modules(locations, included, selection)
+        selection = Selection(Ignores(resources), is_shared, has_compiled=copying is Copying.IF_USEFUL)
+        modules = _find_modules(locations, included, selection)
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())
         file = script or next((own[one.module].file for one in locations[:1] if one.module in own), None)
-        dependencies = IN_PLACE if is_in_place else collect_dependencies(file, imported, ())
+        dependencies = IN_PLACE
+        installed = Installed()
+        if not is_in_place:
+            copied = _list_compiled_providers(own.values()) if copying is Copying.IF_USEFUL else set()
+            dependencies, installed = choose_packages(file, imported, (), copying, copied=copied)
+        required = {location.module for location in locations if location.name}
+        selected = [module for module in own.values() if str(module.file) not in installed.paths]
+        for module in selected:
+            selection.add_module(module, is_required=module.name in required)
         for distribution in dependencies.as_files:
             selection.add_distribution(distribution)
         if not is_in_place:
-            _select_installed(own.values(), selection)
+            _select_installed(selected, selection)
     return Project(
         files=selection.files,
         contents={path: _read_file(file) for path, file in selection.files.items()},
@@ -149,11 +201,13 @@ def collect_project(
         modules=frozenset(own),
         file=file,
         imported=imported,
+        copying=copying,
+        installed=installed,
     )
 
 
-def _select_modules(locations: Sequence[Location], included: Sequence[Path], selection: Selection) -> dict[str, Module]:
-    """Add the included files and the project's modules, and return all modules that those import."""
+def _find_modules(locations: Sequence[Location], included: Sequence[Path], selection: Selection) -> dict[str, Module]:
+    """Add the included files, and return all modules that those and the functions' modules import."""
     modules = list_modules(locations)
     for path in included:
         selection.add_data(path, _list_roots(modules.values()))
@@ -162,13 +216,19 @@ def _select_modules(locations: Sequence[Location], included: Sequence[Path], sel
         if distribution.is_from_source:  # a released package requires one of the project's
             for name in distribution.list_top_names():
                 others += resolve_import(name)
-    if others:
-        modules = list_modules(locations, others)
-    required = {location.module for location in locations if location.name}
-    for module in modules.values():
-        if module.distribution is None:
-            selection.add_module(module, is_required=module.name in required)
-    return modules
+    return list_modules(locations, others) if others else modules
+
+
+def _list_compiled_providers(modules: Iterable[Module]) -> set[Provider]:
+    """Return what has installed compiled code that no index knows: pip from a directory, or conda without metadata."""
+    environment = find_own_environment()
+    providers: set[Provider] = set()
+    for module in modules:
+        if (distribution := find_provider(module.root, module.file)) and can_copy(distribution):
+            providers.add(distribution)
+        elif environment and module.file.suffix == COMPILED_SUFFIX and environment.has_file(str(module.file)):
+            providers.add(environment)
+    return providers
 
 
 def _select_installed(modules: Collection[Module], selection: Selection) -> None:

@@ -25,6 +25,7 @@ from swarm.privacy.names import CREDENTIALS, HIDDEN, KEY, OWN_KEY, is_data_direc
 
 __all__: list[str] = []
 
+COMPILED_SUFFIX: Final = ".so"
 _IGNORED: Final = "Git ignores it"
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
@@ -41,12 +42,14 @@ class Selection:
 
     Args:
         is_shared: Returns whether a path is sent anyway, as one of a drop-in's shared files.
+        has_compiled: Compiled modules are sent too.
 
     Attributes:
         files: The source of each path in the code directory.
     """
 
-    def __init__(self, ignores: Ignores, is_shared: Callable[[Path], bool]) -> None:
+    def __init__(self, ignores: Ignores, is_shared: Callable[[Path], bool], *, has_compiled: bool = False) -> None:
+        self._suffixes: Final = (".py", COMPILED_SUFFIX) if has_compiled else (".py",)
         self.files: Final[dict[Path, Path]] = {}
         self._ignores: Final = ignores
         self._is_shared: Final = is_shared
@@ -75,7 +78,7 @@ class Selection:
         """Add a module. A package is added whole, because it may import its modules by computed names."""
         if not module.file.is_file():
             reason: str | None = "it is in an archive"
-        elif module.file.suffix in (".so", ".pyd", ".pyc"):
+        elif module.file.suffix in (COMPILED_SUFFIX, ".pyd", ".pyc") and module.file.suffix not in self._suffixes:
             reason = "it is compiled"
         elif self.files.get(module.path) == module.file:
             reason = None
@@ -145,7 +148,8 @@ class Selection:
         for decision in map(self._decide, filter(Path.is_file, {path, target})):
             if not decision.is_sent:
                 return decision.reason
-        if not _GENERATED.fullmatch(path.name) and any(self._ignores.is_ignored(one, root) for one in {path, target}):
+        is_built = _GENERATED.fullmatch(path.name) or (path.suffix == COMPILED_SUFFIX and path.suffix in self._suffixes)
+        if not is_built and any(self._ignores.is_ignored(one, root) for one in {path, target}):
             return _IGNORED
         return None
 
@@ -169,7 +173,7 @@ class Selection:
 
     def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
         for path in sorted(directory.iterdir()):
-            if path.name == "__pycache__" or (is_source and not _may_be_module(path)):
+            if path.name == "__pycache__" or (is_source and not _may_be_module(path, self._suffixes)):
                 continue
             if not path.is_file() and (path.is_symlink() or not path.is_dir()):
                 self._left_out[path] = "it is not a regular file or directory"
@@ -205,7 +209,7 @@ def _is_hidden(path: Path, root: Path) -> bool:
     return any(name.startswith(".") for name in path.relative_to(os.path.commonpath([path, root])).parts)
 
 
-def _may_be_module(path: Path) -> bool:
+def _may_be_module(path: Path, suffixes: Sequence[str]) -> bool:
     if path.is_dir():
-        return path.name.isidentifier() and any(path.rglob("*.py"))
-    return path.suffix == ".py" and not path.name.startswith(".")
+        return path.name.isidentifier() and any(any(path.rglob(f"*{suffix}")) for suffix in suffixes)
+    return path.suffix in suffixes and not path.name.startswith(".")

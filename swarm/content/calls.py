@@ -82,6 +82,8 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: A random value that only successive jobs of one program share. A worker may give this job the sandboxes of those
     #: before it, with new processes (``swarm.functions.renewal``). Workers before 0.5.0 ignore it.
     reuse_key: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+    #: The archive of the bundle's installation (``swarm.content.installed``). Roots before 0.5.0 do not serve it.
+    installed: ContentRef | None = None
 
 
 class ArgumentPart(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -161,7 +163,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.stamps_input is not None:
             refs.append(self.stamps_input)
         if self.code is not None:
-            refs += filter(None, (self.code.bundle, self.code.snapshot))
+            refs += filter(None, (self.code.bundle, self.code.snapshot, self.code.installed))
         if self.initializer is not None:
             refs += self.initializer.inputs
         return tuple(dict.fromkeys(refs))

@@ -45,6 +45,13 @@ class Distribution:
         """Return its modules and data files below its entry of ``sys.path``, each with its recorded hash, if any."""
         return _read_files(self, self.directory.stat().st_mtime_ns)
 
+    def list_recorded(self) -> list[str]:
+        """Return all of its files, also scripts and metadata, relative to its entry of ``sys.path``."""
+        if recorded := [row[0] for row in csv.reader(self.read("RECORD").splitlines()) if row]:
+            return recorded
+        metadata = [self.directory] if self.directory.is_file() else self.directory.iterdir()
+        return [*self.list_files(), *(str(path.relative_to(self.directory.parent)) for path in metadata)]
+
     def list_top_names(self) -> list[str]:
         """Return the names of its top-level modules, for a distribution whose files are not listed."""
         return self.read("top_level.txt").split() or [self.name.replace("-", "_")]

@@ -364,7 +364,7 @@ async def _exchange(child: ChildProcess, request: Request, body: bytes, timeout_
     except ChildDied:
         await child.aclose()
         detail = f"the function's process {child.describe_exit()}"
-        raise TaskFailed(Reason.CRASHED, detail, report=_report_output(child)) from None
+        raise TaskFailed(child.crash_reason, detail, report=_report_output(child)) from None
     response = _RESPONSES.decode(head)
     if response.traceback:
         child.log_traceback(response.traceback)

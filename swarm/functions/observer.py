@@ -308,7 +308,7 @@ class Observer:
             path = path.removeprefix(self._view.prefix)
         return os.path.relpath(path, self._code) if f"{path}/".startswith(self._bundle) else path
 
-    def _name_path(self, path: Any) -> str | None:
+    def _name_path(self, path: Any, *, is_missing: bool = False) -> str | None:
         """Return the name under which a search for a path is reported, or None if it is a library's own business."""
         frame = None if isinstance(path, int) or self._is_shared(os.fsdecode(path)) else find_caller()
         if frame is None:
@@ -318,6 +318,8 @@ class Observer:
             return name
         is_internal = get_package(frame) in ("importlib", "importlib_metadata", "inspect", "linecache", "swarm")
         is_system = _SYSTEM.match(name) and not (self._view and find_root(name, [self._view.layout.directory]))
+        if is_missing and self._view and not is_internal and _is_in_conda_environment(os.fsdecode(path)):
+            return name  # the caller may have added a file that no package has, such as a model
         if is_internal or is_system or name.startswith((f"{HOME}/.", TEMPORARY, sys.prefix, sys.base_prefix)):
             return None
         return name
@@ -351,7 +353,7 @@ class Observer:
         if self._view is not None and self._view.layout.shared and find_caller() is not None:
             self._view.note_read(path)
         self._note_spelling(path)
-        name = self._name_path(path) if path else None
+        name = self._name_path(path, is_missing=True) if path else None
         if name is None or (Kind.PATH, name) in self._seen:
             return
         pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
@@ -631,3 +633,10 @@ def _walk(top: str) -> Iterator[str]:
         yield top
     for directory, _, names in os.walk(top):
         yield from (f"{directory}/{name}" for name in sorted(names))
+
+
+def _is_in_conda_environment(path: str) -> bool:
+    """Return whether a path belongs to the caller's own interpreter, apart from its caches and conda's records."""
+    if not path.startswith(f"{sys.prefix}/") or sys.prefix != sys.base_prefix:
+        return False
+    return "/__pycache__" not in path and "/conda-meta" not in path

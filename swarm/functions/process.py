@@ -21,6 +21,7 @@ from swarm.executors.base import Tools
 from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Capture, write_to_log
+from swarm.model import Reason
 from swarm.process.frames import LENGTHS, encode_frame
 from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
 
@@ -243,6 +244,11 @@ class ChildProcess:
     def was_stopped(self) -> bool:
         """True if one of ``STOP_SIGNALS`` has ended a closed process."""
         return is_stop_code(self._exit_code)
+
+    @property
+    def crash_reason(self) -> Reason:
+        """Why a call has failed if this closed process has ended during it."""
+        return Reason.CRASHED
 
     def describe_exit(self) -> str:
         """Describe how a closed process ended, such as ``exited with code 3``."""

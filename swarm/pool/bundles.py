@@ -16,16 +16,19 @@ import msgspec
 from cachetools import LRUCache
 
 from swarm.api.results import Result
-from swarm.code.differences import Difference, find_differences, find_packages
+from swarm.code.conda import CondaEnvironment
+from swarm.code.differences import Difference, find_differences, find_providers
 from swarm.code.indexes import get_cache_file, write_cache_file
+from swarm.code.installed import Provider
 from swarm.code.packing import Project
 from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
+from swarm.content.calls import SentCode
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Observation
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.sizes import format_bytes
-from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, list_installed
+from swarm.functions.distributions import SITE_DIRECTORIES, list_installed
 from swarm.model import Reason, Status
 from swarm.pool.notices import Notices
 
@@ -50,10 +53,11 @@ class Bundle:
         function: The function's name.
         project: What the code imports.
         upload: Uploads a directory as an input of the job.
-        before_upload: Gets each version's content.
+        prepare: Sends what each version needs beside its bundle, and returns the content to upload.
 
     Attributes:
         ref: The version for new calls.
+        current: Its content.
     """
 
     def __init__(
@@ -62,9 +66,9 @@ class Bundle:
         project: Project,
         upload: Callable[[Path], ContentRef],
         notices: Notices,
-        before_upload: Callable[[Project], None] = lambda _: None,
+        prepare: Callable[[Project], Project] = lambda project: project,
     ) -> None:
-        self._before_upload: Final = before_upload
+        self._prepare: Final = prepare
         self._function = function
         self.project: Final = project
         self._upload: Final = upload
@@ -75,13 +79,19 @@ class Bundle:
         self._may_add = True
         self._comparing_s = 0.0
         self._renewals = 0
-        #: The content of ``ref``.
-        self._current = project
-        #: The names of the packages in each version.
-        self._packages: Final[dict[ContentRef, frozenset[str]]] = {}
-        #: The distributions that have what each compared observation names.
-        self._providers: Final[LRUCache[Observation, list[Distribution]]] = LRUCache(_MAX_REMEMBERED)
-        self.ref = self._send(self._add_optional() or project)
+        self.current = project
+        self._versions: Final[dict[ContentRef, Project]] = {}
+        #: The providers that have what each compared observation names.
+        self._providers: Final[LRUCache[Observation, list[Provider]]] = LRUCache(_MAX_REMEMBERED)
+        self.ref = self._send(self._add_optional() or prepare(project))
+
+    def update(self, code: SentCode, labels: tuple[str, ...]) -> tuple[SentCode, tuple[str, ...]]:
+        """Return a call's code in the current version, and its labels with those that this version needs."""
+        ref = self.ref
+        project = self._versions[ref]
+        if project.installation is not None:
+            labels = tuple(dict.fromkeys((*labels, project.installation.machine.label)))
+        return msgspec.structs.replace(code, bundle=ref, installed=project.archive), labels
 
     def add_version(self) -> ContentRef:
         """Return a new version with the same code and packages. Its calls get new processes.
@@ -90,7 +100,7 @@ class Bundle:
         """
         with self._lock:
             self._renewals += 1
-            return self._send(self._current)
+            return self._send(self.current)
 
     def renew(self) -> None:
         """Let all further calls have new processes."""
@@ -115,7 +125,7 @@ class Bundle:
             if not lacking:
                 return False
             self._add(lacking.keys())
-            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self._packages[self.ref]}
+            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self.current.package_names}
             if result.status is not Status.COMPLETED and _has_failed_for(result, [*added, *added.values()]):
                 self._notices.add(f"Repeating calls of {self._function}() with {list_names(sorted(added))}.")
                 return True
@@ -123,16 +133,17 @@ class Bundle:
         return False
 
     def select_lacking(
-        self, providers: Iterable[Distribution], report: EnvironmentReport, used: ContentRef
-    ) -> list[Distribution]:
+        self, providers: Iterable[Provider], report: EnvironmentReport, used: ContentRef
+    ) -> list[Provider]:
         """Return those of some packages that a call did not have. In place, it has this machine's environment."""
-        return [] if report.is_in_place else [one for one in providers if one.name not in self._packages[used]]
+        sent = self._versions[used].package_names
+        return [] if report.is_in_place else [one for one in providers if one.name not in sent]
 
-    def add_packages(self, distributions: Collection[Distribution]) -> bool:
+    def add_packages(self, providers: Collection[Provider]) -> bool:
         """Add optional packages, and return whether ``ref`` now has all of them."""
         with self._lock:
-            self._add(distributions)
-            return self._packages[self.ref].issuperset(one.name for one in distributions)
+            self._add(providers)
+            return self.current.package_names.issuperset(one.name for one in providers)
 
     def _review_without_report(self, result: Result, used: ContentRef) -> bool:
         if result.status is Status.COMPLETED:
@@ -140,11 +151,11 @@ class Bundle:
                 "A worker is older than 0.4.0, and cannot say what it lacks or which Python it\n"
                 f"has. This program has {OWN_PYTHON}. To see the workers' versions, run: swarm workers"
             )
-        optional = self._packages[used] - self.project.dependencies.names
+        optional = self._versions[used].package_names - self.project.package_names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
-        if self._packages[self.ref] - self.project.dependencies.names:
-            self.ref = self._send(self.project)
+        if self.current.package_names - self.project.package_names:
+            self.ref = self._send(self._prepare(self.project))
             self._may_add = False
             write_cache_file(self._file, [])
             self._notices.add(
@@ -153,7 +164,7 @@ class Bundle:
             )
         return True
 
-    def _compare(self, report: EnvironmentReport, used: ContentRef) -> Iterator[tuple[Distribution, str]]:
+    def _compare(self, report: EnvironmentReport, used: ContentRef) -> Iterator[tuple[Provider, str]]:
         """Warn of new differences, and yield each package that the worker lacked, with the name that it looked for."""
         differences: list[Difference] = []
         for kind, name in report.observations:
@@ -162,50 +173,54 @@ class Bundle:
                     self._notices.add_partial(self._function)
                     continue
                 started_at = time.thread_time()
-                self._providers[kind, name] = find_packages(kind, name)
-                differences += find_differences(kind, name, self.project)
+                self._providers[kind, name] = find_providers(kind, name, self.current)
+                differences += find_differences(kind, name, self.current)
                 self._comparing_s += time.thread_time() - started_at
             for provider in self.select_lacking(self._providers[kind, name], report, used):
                 yield provider, name
         self._notices.add_differences(self._function, differences)
 
-    def _add(self, distributions: Collection[Distribution]) -> None:
-        versions = len(self._packages) - self._renewals
-        if not self._may_add or versions >= _MAX_VERSIONS or self._optional.issuperset(distributions):
+    def _add(self, providers: Collection[Provider]) -> None:
+        versions = len(self._versions) - self._renewals
+        if not self._may_add or versions >= _MAX_VERSIONS or self._optional.issuperset(providers):
             return
-        self._optional.update(distributions)
+        self._optional.update(providers)
         if project := self._add_optional():
             self.ref = self._send(project)
             write_cache_file(self._file, sorted(one.name for one in self._optional))
 
     def _add_optional(self) -> Project | None:
         try:
-            return self.project.add_optional(self._optional)
+            project = self.project.add_optional(self._optional)
+            return None if project is self.project else self._prepare(project)
         except ConfigurationError as exc:
+            if not self._versions and (self.project.installed or self.project.list_compiled()):
+                return None  # the project itself will have the same error, or will do
             self._may_add = False
             self._notices.add(f"Workers get no further optional packages, because {exc}")
             return None
 
-    def _recall(self) -> set[Distribution]:
+    def _recall(self) -> set[Provider]:
         try:
             names = msgspec.json.decode(self._file.read_bytes(), type=list[str])
         except (OSError, msgspec.DecodeError):
             return set()
-        return {one for one in list_installed().values() if one.name in names}
+        environments = (CondaEnvironment(name) for name in names if name.startswith("/"))
+        providers: set[Provider] = {one for one in environments if one.is_in_use}
+        return providers.union(one for one in list_installed().values() if one.name in names)
 
     def _send(self, project: Project) -> ContentRef:
         for warning in (*project.warnings, *project.dependencies.warnings):
             self._notices.add(warning)
-        self._before_upload(project)
         with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
             project.write(Path(directory))
             if self._renewals:
                 Path(directory, _RENEWALS_FILE).write_text(str(self._renewals))
             ref = self._upload(Path(directory))
-        if not self._packages and not project.is_in_place and (project.files or project.dependencies.names):
+        if not self._versions and not project.is_in_place and (project.files or project.dependencies.names):
             self._notices.add(_describe(project, ref))
-        self._current = project
-        self._packages[ref] = project.dependencies.names
+        self.current = project
+        self._versions[ref] = project
         return ref
 
 

@@ -52,7 +52,8 @@ class SentRoute(Route):
     def refresh(self) -> Self:
         if self.bundle is None or self.code is None or self.code.bundle == self.bundle.ref:
             return self
-        return attrs.evolve(self, code=msgspec.structs.replace(self.code, bundle=self.bundle.ref))
+        code, labels = self.bundle.update(self.code, self.labels)
+        return attrs.evolve(self, code=code, labels=labels)
 
     def review(self, result: Result) -> bool:
         return (

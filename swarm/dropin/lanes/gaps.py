@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 from cachetools import TTLCache
 
 from swarm.api.results import Result
-from swarm.code.differences import Difference, find_differences, find_packages
+from swarm.code.differences import Difference, find_differences, find_providers
+from swarm.code.installed import Provider
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
 from swarm.dropin.lanes.returned_files import Obstacle
@@ -26,7 +27,6 @@ from swarm.dropin.notices import NOTICES, VARIABLE_HINT, explain_stay, wrap_noti
 from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
 from swarm.formatting.counts import list_names
 from swarm.formatting.terminal import escape_line
-from swarm.functions.distributions import Distribution
 from swarm.functions.guest import NETWORK_REMEDY
 from swarm.functions.imports import find_spec
 from swarm.model import Reason
@@ -106,7 +106,7 @@ class Gaps:
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
-        self._compared: Final[TTLCache[Observation, tuple[list[Distribution], list[Difference]]]] = TTLCache(
+        self._compared: Final[TTLCache[Observation, tuple[list[Provider], list[Difference]]]] = TTLCache(
             _MAX_REMEMBERED, _REMEMBERED_S
         )
 
@@ -129,7 +129,7 @@ class Gaps:
 
     def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Gap | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
-        if result.reason == Reason.SETUP_FAILED:  # the call has not started
+        if result.reason == Reason.SETUP_FAILED:  # the call has not started, or the processor has stopped it
             return Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
         gap = _find_in_error(error)
         if gap is not None and self._is_private and not self.is_isolated(result):
@@ -196,15 +196,15 @@ class Gaps:
         return is_new and isinstance(error, Exception) and not self._is_ordered
 
     def _compare(self, function: str, report: EnvironmentReport, bundle: Bundle, used: ContentRef) -> Gap | None:
-        lacking: set[Distribution] = set()
+        lacking: set[Provider] = set()
         found: list[Difference] = []
         for kind, name in report.observations:
             if kind == Kind.NETWORK:
                 return Gap(kind, f"it needs the network ({escape_line(name)})", _NETWORK_HINT)
             if (kind, name) not in self._compared:
                 self._compared[kind, name] = (
-                    find_packages(kind, name),
-                    list(find_differences(kind, name, bundle.project)),
+                    find_providers(kind, name, bundle.current),
+                    list(find_differences(kind, name, bundle.current)),
                 )
             providers, differences = self._compared.get((kind, name), ([], []))
             lacking.update(bundle.select_lacking(providers, report, used))

@@ -106,6 +106,7 @@ class OwnHosts(OtherMachines):
         layout = msgspec.structs.replace(project.layout, search_path=tuple(map(os.path.abspath, sys.path)))
         return attrs.evolve(project, layout=layout)
 
-    def _prepare_upload(self, project: Project) -> None:
+    def _prepare(self, run: Run, project: Project) -> Project:
         releases = project.dependencies.releases
         self._hub.allow_wheels([(one.name, wheel.url, wheel.sha256) for one in releases for wheel in one.wheels])
+        return super()._prepare(run, project)

@@ -17,15 +17,18 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.api.results import Result
+from swarm.code.copying import Copying
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.locations import Location
+from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.pickling import pickle_alone
+from swarm.dropin.files.installed import send_installed
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
@@ -41,9 +44,10 @@ from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
-from swarm.dropin.placement import LAUNCH, Placement
+from swarm.dropin.placement import LAUNCH, Placement, choose_copying
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting import shell
+from swarm.formatting.counts import list_names
 from swarm.formatting.secrets import is_secret_variable
 from swarm.functions.imports import resolve_import
 from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers
@@ -128,6 +132,7 @@ class OtherMachines(SharedSwarm):
         self.hash_seed: Final = pool.recorder.runs.hash_seed
         self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
+        self._copying: Final = choose_copying(options)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.
@@ -320,26 +325,28 @@ class OtherMachines(SharedSwarm):
                 project = restore_imported(project)
             self._words = None
             upload = functools.partial(run.client.upload_input, run.job)
-            self._code = project, Bundle(name, project, upload, NOTICES, self._prepare_upload)
+            self._code = project, Bundle(name, project, upload, NOTICES, functools.partial(self._prepare, run))
         for module in () if self.is_in_place else sorted(new & state.own_modules):
-            if any(one.distribution is None and one.path not in self._code[0].files for one in resolve_import(module)):
+            if any(one.distribution is None and not self._code[0].has_module(one) for one in resolve_import(module)):
                 raise NeedsThisMachine(f"a module that is not sent ({module})")
         self._modules.update(new)
         if self._relay is None:
             self._relay = OutputRelay(run.client, run.job)
         bundle = self._code[1]
+        code = SentCode(
+            bundle=bundle.ref,
+            location=RUNNER,
+            python=OWN_PYTHON,
+            needs_python=True,
+            hash_seed=self.hash_seed,
+            snapshot=snapshot,
+            reuse_key=self._succession.derive_reuse_key(self.variables),
+        )
+        code, self._labels = bundle.update(code, self._labels)
         return SentPickledRoute(
             name=name,
             is_task=False,
-            code=SentCode(
-                bundle=bundle.ref,
-                location=RUNNER,
-                python=OWN_PYTHON,
-                needs_python=True,
-                hash_seed=self.hash_seed,
-                snapshot=snapshot,
-                reuse_key=self._succession.derive_reuse_key(self.variables),
-            ),
+            code=code,
             labels=self._labels,
             layout=self.layout,
             max_per_worker=self._limit,
@@ -357,10 +364,21 @@ class OtherMachines(SharedSwarm):
         return False
 
     def _collect(self, modules: Sequence[str]) -> Project:
-        return _collect(modules, self.layout, is_in_place=self.is_in_place)
+        copying = Copying.NEVER if self.is_in_place else self._copying
+        return _collect(modules, self.layout, copying, is_in_place=self.is_in_place)
 
-    def _prepare_upload(self, project: Project) -> None:
-        """Do nothing, because these workers have their own indexes."""
+    def _prepare(self, run: Run, project: Project) -> Project:
+        """Upload the packages that travel as they are installed, if a worker can run compiled files."""
+        machine = describe_machine()
+        if machine is None or not (project.installed or project.list_compiled()):
+            return project
+        labels = (*self.job_options.labels, *self._labels, machine.label)
+        if not self._count(run, labels, trusted=self.job_options.trusted_only).workers:
+            raise UnsuitableWorkers(
+                f"no worker can run this machine's compiled files ({_name_compiled(project)})",
+                hint=f"that needs Linux on {machine.processor}, a sandbox, and task-swarm 0.5.0 or later",
+            )
+        return send_installed(project, run.client, run.job, NOTICES.add)
 
     def list_sent_code(self) -> Iterable[Path]:
         """Return the bundle's files, any of which a call could import. The main module may be in a package."""
@@ -470,16 +488,18 @@ def _has_module(project: Project, name: str) -> bool:
     for module in resolve_import(name):
         if module.distribution is None and module.name not in project.modules:
             return False
-        if (
-            module.distribution
-            and not project.is_in_place
-            and module.distribution.name not in project.dependencies.names
-        ):
+        if module.distribution and not project.is_in_place and module.distribution.name not in project.package_names:
             return False
     return True
 
 
-def _collect(modules: Sequence[str], layout: Layout, *, is_in_place: bool) -> Project:
+def _name_compiled(project: Project) -> str:
+    installed = project.installed
+    names = [one.name for one in installed.environments] + [one.name for one in installed.distributions]
+    return list_names(sorted(names or (path.name for path in project.list_compiled())))
+
+
+def _collect(modules: Sequence[str], layout: Layout, copying: Copying, *, is_in_place: bool) -> Project:
     script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
     locations = [Location(name, "") for name in modules]
     try:
@@ -489,6 +509,7 @@ def _collect(modules: Sequence[str], layout: Layout, *, is_in_place: bool) -> Pr
             script if script.is_file() else None,
             functools.partial(is_shared, layout),
             is_in_place=is_in_place,
+            copying=copying,
         )
     except OSError as exc:
         raise ConfigurationError(f"the code cannot be read: {exc}") from exc

@@ -13,10 +13,12 @@ from typing import Any, NoReturn
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
 from swarm.content.locations import Location
+from swarm.dropin.files.installed import describe_left_out, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files
 from swarm.dropin.options import Options, parse_options
+from swarm.dropin.placement import choose_copying
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
@@ -48,7 +50,8 @@ def _describe(options: Options) -> Iterator[str]:
     main = _find_main()
     layout = build_layout(options.files, options.read)
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
-    project = collect_project([Location(name, "") for name in names], (), main.file, partial(is_shared, layout))
+    locations = [Location(name, "") for name in names]
+    project = collect_project(locations, (), main.file, partial(is_shared, layout), copying=choose_copying(options))
     yield from _describe_code(main, project)
     yield from _describe_paths(layout)
     if layout.shared:
@@ -62,6 +65,10 @@ def _describe_code(main: Module, project: Project) -> Iterator[str]:
     yield _list("Code, as far as calls use it:", files)
     if packages := project.dependencies.lock.packages:
         yield _list("Packages, which workers install:", [f"{one.name} {one.version}" for one in packages])
+    if installed := project.installed:
+        size = format_bytes(measure_packages(installed.packages))
+        yield _list(f"Installed files ({size}), from:", list(installed.describe()))
+        yield from describe_left_out(installed, sys.maxsize)
     yield from project.warnings
 
 

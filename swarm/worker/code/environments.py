@@ -41,6 +41,7 @@ from swarm.model import JobId
 from swarm.process.platform import count_cores
 from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
+from swarm.worker.code.installed import Unpacked
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     IMPORT_RUNTIME,
@@ -80,12 +81,20 @@ class Environment:
     Attributes:
         build_id: It changes if the environment is evicted and built again.
         runtime: The directory with the modules that a child needs, unless the worker's own fit the interpreter.
+        installed: What a call's bundle adds to it from the caller's machine.
     """
 
     path: Path
     build_id: str
     python: Python
     runtime: Path | None
+    installed: Unpacked | None = None
+
+    def list_directories(self) -> list[Path]:
+        """Return the directories that must not be evicted while a child uses them."""
+        if self.installed is None or self.installed.tree is None:
+            return [self.path]
+        return [self.path, self.installed.tree]
 
 
 def list_requirements(lock: Lock, python: str) -> tuple[str, ...]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import attrs
 import msgspec
@@ -17,7 +17,9 @@ from cachetools import LRUCache
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
 from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
+from swarm.content.installed import Installation, read_installation
 from swarm.content.layout import LAYOUT_LABEL, Layout, read_layout
+from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.transcripts import NewOutput
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
@@ -31,9 +33,10 @@ from swarm.functions.renewal import KEEPER_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
-from swarm.worker.code.commands import Commands
+from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.in_place import InPlaceProcess, read_program
+from swarm.worker.code.installed import InstalledPackages, Unpacked
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
@@ -49,6 +52,8 @@ _BUNDLE_NAME: Final = "bundle"
 _SNAPSHOT_NAME: Final = "files"
 #: A pool limits the files. The lock, the directories and the archive's headers need some more.
 _MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES * 11 // 10
+
+_T = TypeVar("_T")
 
 log = structlog.get_logger()
 
@@ -84,17 +89,21 @@ class CodeExecutor(FunctionExecutor):
             labels += (LAYOUT_LABEL,)
         if sandbox is not None and NETWORK not in sandbox.grants:
             labels += (ISOLATED_LABEL,)
+        if (sandbox is not None or self._program is not None) and (machine := describe_machine()):
+            labels += (machine.label,)
         self.family = attrs.evolve(self.family, labels=labels)
         self._sandbox: Final = sandbox
         self._senders: Final = senders
         self._directory: Final = directory
         self._variables: Final = variables
         self._environments: Environments | None = None
+        self._installed: InstalledPackages | None = None
         self._api: OutputApi | None = None
         self._address: str | None = None
         self._traffic: Traffic | None = None
         self._preparations = Preparations()
         self._plans: Final[LRUCache[tuple[str | None, str, Cid, str | None], Plan]] = LRUCache(100)
+        self._installations: Final[LRUCache[tuple[str | None, Cid], Installation | None]] = LRUCache(100)
         self._logged: Final[LRUCache[tuple[JobId, Cid], None]] = LRUCache(100)
         delete_tree(directory)  # a crash may have left some
 
@@ -115,6 +124,7 @@ class CodeExecutor(FunctionExecutor):
         self._address = address
         self._traffic = traffic
         self._preparations = preparations
+        self._installed = InstalledPackages(cache)
         cache.holders = self._children
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
@@ -154,6 +164,7 @@ class CodeExecutor(FunctionExecutor):
             owner = f"{task.job} {code.bundle.cid}"
             start = partial(self._start_child, call, None, None, tools)
             return Needs(function=call.function, resources=call.resources, owner=owner, start_guest=start)
+        installed = await self._open_installed(code, str(task.code_sender), tools, held)
         snapshot = None
         if code.snapshot is not None:
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
@@ -162,7 +173,9 @@ class CodeExecutor(FunctionExecutor):
         except TaskDeferred:
             self._preparations.unstarted[task.id] = None
             raise
-        setup = f"{code.bundle.cid} {snapshot} {environment.build_id} {call.relays_output}"
+        if installed is not None:
+            environment = attrs.evolve(environment, installed=installed)
+        setup = f"{code.bundle.cid} {snapshot} {code.installed} {environment.build_id} {call.relays_output}"
         reuse_key = None
         if self._is_renewable(code):
             reuse_key = repr((task.code_sender, code.reuse_key, code.hash_seed, call.entry, setup))
@@ -177,6 +190,21 @@ class CodeExecutor(FunctionExecutor):
     def _is_renewable(self, code: SentCode) -> bool:
         """Return whether a later job may take over a child. Only a sandbox confines what calls can leave behind."""
         return code.reuse_key is not None and self._sandbox is not None
+
+    async def _open_installed(self, code: SentCode, sender: str, tools: Tools, held: AsyncExitStack) -> Unpacked | None:
+        """Open the compiled files that come from the caller's machine, if there are any, and if they can run here."""
+        assert self._installed is not None  # noqa: S101 -- the worker has started
+        key = (sender, code.bundle.cid)
+        if key not in self._installations:
+            self._installations[key] = await _read_bundle(code.bundle, read_installation, tools)
+        if (installation := self._installations[key]) is None:
+            return None
+        machine = describe_machine()
+        if self._sandbox is None or machine is None:
+            raise build_error("the caller's compiled code needs a sandbox, and Linux with glibc")
+        if lack := machine.describe_lack(installation.machine):
+            raise build_error(f"the caller's compiled code cannot run, because {lack}")
+        return await held.enter_async_context(self._installed.open(installation, code.installed, sender, tools))
 
     async def _open_environment(self, call: Call, task: TaskBody, tools: Tools, held: AsyncExitStack) -> Environment:
         """Open a call's environment. Unless the task requires the caller's Python, the worker's own may replace it."""
@@ -234,7 +262,9 @@ class CodeExecutor(FunctionExecutor):
         except BaseException:
             delete_tree(directory)
             raise
-        child.held.update(filter(None, (None if environment is None else environment.path, tree, snapshot)))
+        child.held.update(filter(None, (tree, snapshot)))
+        if environment is not None:
+            child.held.update(environment.list_directories())
         self._children.watch.add(child)
         try:
             await child.start()
@@ -296,13 +326,18 @@ def _get_code(call: Call) -> SentCode:
 
 
 async def _read_plan(bundle: ContentRef, python: Python, tools: Tools) -> Plan:
-    """Check a bundle, and return what its lock requires on this machine."""
+    """Return what a bundle's lock requires on this machine."""
+    return await _read_bundle(bundle, partial(_read_lock, python=python), tools)
+
+
+async def _read_bundle(bundle: ContentRef, read: Callable[[Path], _T], tools: Tools) -> _T:
+    """Check a bundle's size, and apply a function to its directory."""
     try:
         _check_size(bundle.size_bytes)
         async with tools.open_input(bundle, _BUNDLE_NAME) as archive:
             _check_size(await trio.to_thread.run_sync(measure_tree, archive))
         async with tools.open_directory(bundle, _BUNDLE_NAME) as tree:
-            return await trio.to_thread.run_sync(_read_lock, tree, python)
+            return await trio.to_thread.run_sync(read, tree)
     except (MalformedInput, msgspec.DecodeError) as exc:
         raise TaskFailed(Reason.BAD_SPEC, f"the bundle is invalid: {exc}") from exc
 

@@ -24,6 +24,7 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
+from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
@@ -68,6 +69,7 @@ RENEWAL_TIMEOUT_S: Final = 60.0
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
+_SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 
 
 class GuestProcess(ChildProcess):
@@ -186,6 +188,7 @@ class SandboxedProcess(GuestProcess):
     ) -> None:
         self._sandbox: Final = sandbox
         self._layers: Final = layers
+        self._has_installation: Final = environment.installed is not None
         self._has_many_files = False
         self._counted_at = 0.0
         #: A descriptor of the sandbox's root directory.
@@ -198,9 +201,19 @@ class SandboxedProcess(GuestProcess):
         assert environment is not None  # noqa: S101 -- only a child that runs in place has none
         runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())
         mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
-        command = self._sandbox.build_command(environment.python, runtime, mounts, self._layers)
+        installed = [] if environment.installed is None else environment.installed.list_mounts()
+        command = self._sandbox.build_command(environment.python, runtime, mounts, self._layers, installed=installed)
         python = ENVIRONMENT / "bin" / "python"
-        return FILES, Interpreter((*command, str(python)), (str(RUNTIME),)), _list_variables(python, SCRATCH[0])
+        if environment.installed is None:
+            command.append(str(python))
+        else:
+            command += _build_python_command(environment.installed.installation, python)
+        return FILES, Interpreter(command, (str(RUNTIME),)), _list_variables(python, SCRATCH[0])
+
+    @property
+    def crash_reason(self) -> Reason:
+        is_unfit = self._has_installation and self._exit_code == -signal.SIGILL
+        return Reason.SETUP_FAILED if is_unfit else Reason.CRASHED
 
     async def start(self) -> None:
         await super().start()
@@ -314,10 +327,18 @@ def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
     return {
         **list_loader_variables(),
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
-        "PATH": f"{python.parent}:/usr/local/bin:/usr/bin:/bin",
+        "PATH": f"{python.parent}:{_SYSTEM_PATH}",
         "LANG": "C.UTF-8",
         "USER": "swarm",
     }
+
+
+def _build_python_command(installation: Installation, python: PurePath) -> list[str]:
+    """Set the caller's variables inside the sandbox. Outside, ``LD_PRELOAD`` would run the caller's code."""
+    own = () if installation.python else (str(python.parent),)
+    variables = {**installation.variables, "PATH": ":".join((*own, *installation.programs, _SYSTEM_PATH))}
+    assignments = (f"{name}={value}" for name, value in variables.items())
+    return ["/usr/bin/env", *assignments, installation.python or str(python)]
 
 
 def _count_threads(process: str) -> int:

@@ -141,6 +141,8 @@ class Sandbox:
         runtime: Sequence[Path],
         mounts: Sequence[tuple[Path, PurePosixPath]] = (),
         layers: Layers | None = None,
+        *,
+        installed: Sequence[tuple[Path, PurePosixPath]] = (),
     ) -> list[str]:
         """Return the arguments that precede a command.
 
@@ -149,11 +151,12 @@ class Sandbox:
             runtime: The modules that a child needs.
             mounts: Further read-only directories.
             layers: By default, the root directory is read-only.
+            installed: The caller's directories, which may have links. They hide the worker's own.
         """
         command = [*self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
         for name in OWN_DIRECTORIES.values():
             command += ["--dir", str(SCRATCH[0] / name)]
-        claimed = () if layers is None else layers.claimed
+        claimed = [*(layers.claimed if layers else ()), *(str(target) for _, target in installed)]
         for path in self._list_shared_paths(python):
             if not (path in self.grants and find_root(path, claimed)):
                 command += self._mount_shared(path, claimed)
@@ -161,16 +164,21 @@ class Sandbox:
             command += ["--ro-bind", str(source), str(RUNTIME / source.name)]
         for source, target in mounts:
             command += ["--ro-bind", str(source), str(target)]
-        if NETWORK in self.grants:
-            command.append("--share-net")
-        else:
-            command += ["--ro-bind", str(_HOSTS_FILE), "/etc/hosts"]
-        if GPU in self.grants:
-            for device in Path("/dev").glob("nvidia*"):
-                command += ["--dev-bind", str(device), str(device)]
+        command += self._grant_devices()
+        for source, target in installed:  # bubblewrap would follow their links to any later mount point
+            command += ["--ro-bind", str(source), str(target)]
         if layers is None:
             command += ["--remount-ro", "/"]
         return [*command, "--remount-ro", "/dev", "--chdir", "/", "--"]
+
+    def _grant_devices(self) -> Iterator[str]:
+        if NETWORK in self.grants:
+            yield "--share-net"
+        else:
+            yield from ("--ro-bind", str(_HOSTS_FILE), "/etc/hosts")
+        if GPU in self.grants:
+            for device in Path("/dev").glob("nvidia*"):
+                yield from ("--dev-bind", str(device), str(device))
 
     def _mount_scratch(self, directory: PurePath) -> list[str]:
         return ["--size", str(self.scratch_bytes), "--tmpfs", str(directory)]

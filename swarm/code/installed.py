@@ -1,0 +1,245 @@
+"""The choice of the packages that travel as they are installed, because no index can supply them."""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+import sys
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import attrs
+
+from swarm.code.bundle import Lock
+from swarm.code.conda import METADATA_DIRECTORY, CondaEnvironment, find_own_environment
+from swarm.code.copying import Copying, can_copy
+from swarm.code.dependencies import Dependencies, collect_dependencies
+from swarm.code.usage import list_required
+from swarm.content.environment import PYTHONS
+from swarm.content.installed import select_outermost
+from swarm.content.layout import find_root
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.paths import show_path
+from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
+from swarm.privacy.files import decide_file
+from swarm.privacy.names import check_private
+
+__all__: list[str] = []
+
+#: What can supply a module or a program that a worker lacks.
+Provider = Distribution | CondaEnvironment
+
+#: The packages of a program whose own environment is sent.
+_NO_LOCK: Final = Dependencies(lock=Lock(), source="the conda environment", as_files=(), pythons=PYTHONS, warnings=())
+#: Below an environment, these hold conda's own data, other environments, or what programs can create again.
+_UNLISTED_DIRECTORIES: Final = frozenset({METADATA_DIRECTORY, "__pycache__", "cache", "condabin", "envs", "pkgs"})
+_LEVEL_PACKAGE: Final = "_x86_64-microarch-level"
+_LOCAL_TAG: Final = re.compile(r"(?m)^Tag: \S+-linux_")
+_PYTHON_SCRIPT: Final = re.compile(rb"#!.*(\n'''exec'.*)?python")
+
+
+class Package(NamedTuple):
+    """The files of one package.
+
+    Attributes:
+        is_native: It may have been compiled for this machine's own processor.
+    """
+
+    name: str
+    paths: tuple[str, ...]
+    is_native: bool
+
+
+@attrs.frozen
+class Installed:
+    """Some conda environments, and some further distributions."""
+
+    environments: frozenset[CondaEnvironment] = frozenset()
+    distributions: frozenset[Distribution] = frozenset()
+
+    def __bool__(self) -> bool:
+        return bool(self.environments or self.distributions)
+
+    @property
+    def has_python(self) -> bool:
+        return find_own_environment() in self.environments
+
+    @functools.cached_property
+    def names(self) -> frozenset[str]:
+        return frozenset(one.name for one in self._list_distributions()).union(self._prefixes)
+
+    @functools.cached_property
+    def packages(self) -> Sequence[Package]:
+        """The packages, in a stable order. If several have installed one file, only the first has it."""
+        found = [package for prefix in self._prefixes for package in _list_conda_packages(CondaEnvironment(prefix))]
+        for one in self._list_distributions():
+            if one.read("INSTALLER").strip() != "conda" or not find_root(str(one.directory), self._prefixes):
+                paths = _list_distribution_files(one, has_python=self.has_python)
+                found.append(Package(one.name, tuple(paths), _LOCAL_TAG.search(one.read("WHEEL")) is not None))
+        seen: set[str] = set()
+        packages = []
+        for package in found:
+            packages.append(package._replace(paths=tuple(sorted(set(package.paths) - seen))))
+            seen.update(package.paths)
+        return [package for package in packages if package.paths]
+
+    @functools.cached_property
+    def paths(self) -> frozenset[str]:
+        return frozenset(path for package in self.packages for path in package.paths)
+
+    @functools.cached_property
+    def mounts(self) -> tuple[str, ...]:
+        """The directories that contain all files. The whole of a virtual environment could contain the project too."""
+        known = [*self._prefixes, *self._list_search_path()]
+        return select_outermost({*known, *(os.path.dirname(path) for path in self.paths if not find_root(path, known))})
+
+    def list_variables(self) -> dict[str, str]:
+        variables: dict[str, str] = {}
+        for prefix in self._prefixes:
+            variables |= CondaEnvironment(prefix).list_variables()
+        if search_path := self._list_search_path():
+            variables["PYTHONPATH"] = os.pathsep.join(search_path)
+        return variables
+
+    def list_programs(self) -> tuple[str, ...]:
+        """Return the entries of ``PATH`` that workers get."""
+        entries = dict.fromkeys(map(os.path.abspath, os.get_exec_path()))
+        return tuple(entry for entry in entries if find_root(entry, self.mounts))
+
+    def describe(self) -> Iterator[str]:
+        """Yield a line for each environment, and one for the other packages."""
+        for prefix in self._prefixes:
+            count = sum(1 for package in self.packages if find_root(package.paths[0], [prefix]))
+            yield f"the conda environment {show_path(Path(prefix))}, with {number_of(count, 'package')}"
+        others = [one for one in self.distributions if not find_root(str(one.directory), self._prefixes)]
+        if others:
+            yield list_names(sorted(f"{one.name} {one.version}" for one in others))
+
+    def list_left_out(self) -> list[str]:
+        """Return the files of the environments that no installer has recorded, and packages' private files."""
+        found: set[str] = set()
+        for one in self.distributions:
+            found.update(os.path.join(one.directory.parent, path) for path in one.list_files())
+        for prefix in self._prefixes:
+            for parent, directories, names in os.walk(prefix):
+                directories[:] = [name for name in directories if _is_listed(name)]
+                found.update(f"{parent}/{name}" for name in names if _is_listed(name))
+        for one in list_installed().values() if self.has_python else ():
+            if one not in self.distributions:  # it is sent whole, or with the code, or workers have it
+                found.difference_update(os.path.normpath(one.directory.parent / path) for path in one.list_recorded())
+        return sorted(found - self.paths)
+
+    @property
+    def _prefixes(self) -> list[str]:
+        return sorted(one.prefix for one in self.environments)
+
+    def _list_distributions(self) -> list[Distribution]:
+        """Return the named distributions, and all others of the program's environment that come from an index."""
+        found = set(self.distributions)
+        for one in list_installed().values() if self.has_python else ():
+            if one.directory.is_relative_to(sys.prefix) and not one.is_from_source and one.name != OWN_DISTRIBUTION:
+                found.add(one)
+        return sorted(found, key=lambda one: one.name)
+
+    def _list_search_path(self) -> list[str]:
+        """Return the entries of ``sys.path`` that the worker's interpreter would not have by itself."""
+        entries = {str(one.directory.parent) for one in self.distributions}
+        return sorted(entry for entry in entries if not (self.has_python and find_root(entry, [sys.prefix])))
+
+
+def choose_packages(
+    file: Path | None,
+    imported: Collection[Distribution],
+    optional: Collection[Distribution],
+    copying: Copying,
+    *,
+    copied: Collection[Provider] = (),
+    earlier: Dependencies | None = None,
+) -> tuple[Dependencies, Installed]:
+    """Decide which packages workers install, and which they get as they are installed here.
+
+    Wheels come first. If they are not enough in a conda environment, all of that is sent instead, because its compiled
+    packages need its libraries. ``copied`` are the providers that must be sent. See ``collect_dependencies`` for the
+    other arguments.
+
+    Raises:
+        ConfigurationError: Workers cannot get the program's packages.
+    """
+    own = None if copying is Copying.NEVER else find_own_environment()
+    environments = frozenset(one for one in copied if isinstance(one, CondaEnvironment))
+    distributions = frozenset(one for one in copied if isinstance(one, Distribution))
+    if own is None:
+        dependencies = collect_dependencies(file, imported, optional, earlier, copying=copying)
+        return dependencies, Installed(environments, distributions.union(dependencies.compiled))
+    if own not in environments and not distributions:
+        try:
+            dependencies = collect_dependencies(file, imported, optional, earlier, copying=copying)
+            if not dependencies.compiled:
+                return dependencies, Installed(environments)
+        except ConfigurationError:  # conda's packages may have no index, or the name of another project
+            pass
+    used = list_required([*imported, *optional]).values()
+    outside = {one for one in used if not (one.directory.is_relative_to(own.prefix) or one.is_from_source)}
+    return _NO_LOCK, Installed(environments | {own}, distributions | outside)
+
+
+def select_copyable(distributions: Iterable[Distribution]) -> set[Distribution]:
+    """Return those that may be sent on a worker's word. It must not get a private package that the program ignores."""
+    return {one for one in distributions if can_copy(one) and (one.is_loaded or _is_in_own_environment(one))}
+
+
+def _is_in_own_environment(distribution: Distribution) -> bool:
+    return find_own_environment() is not None and distribution.directory.is_relative_to(sys.prefix)
+
+
+def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
+    # Some libraries look for this directory. Its files stay here, because a channel's URL may have a token.
+    yield Package(METADATA_DIRECTORY, (f"{environment.prefix}/{METADATA_DIRECTORY}",), is_native=False)
+    for record in environment.list_records():
+        paths = _locate(environment.prefix, record.files)
+        yield Package(record.name, tuple(paths), is_native=record.name == _LEVEL_PACKAGE and record.version != "1")
+
+
+def _list_distribution_files(distribution: Distribution, *, has_python: bool) -> Iterator[str]:
+    root = str(distribution.directory.parent)
+    # Scripts and data files go to the prefix above lib/python3.x/site-packages.
+    prefix = re.sub(r"/lib(64)?/python[\d.]+/(site|dist)-packages$", "", root)
+    recorded = (os.path.relpath(os.path.join(root, path), prefix) for path in distribution.list_recorded())
+    for path in _locate(prefix, recorded):
+        name = os.path.basename(path)
+        if name == "direct_url.json":  # its URL may have a password
+            continue
+        if distribution.is_from_source and (check_private(name) or not decide_file(Path(path), {}).is_sent):
+            continue
+        if has_python or find_root(path, [root]) or not _is_python_script(path):  # its interpreter stays here
+            yield path
+
+
+def _locate(prefix: str, recorded: Iterable[str]) -> Iterator[str]:
+    """Yield the recorded paths that exist below a prefix. A parent that is a link is replaced with its target."""
+    real_prefix = os.path.realpath(prefix)
+
+    @functools.cache
+    def resolve(directory: str) -> str:
+        real = os.path.realpath(directory)
+        return prefix + real.removeprefix(real_prefix) if find_root(real, [real_prefix]) else directory
+
+    for relative in recorded:
+        parent, name = os.path.split(os.path.normpath(os.path.join(prefix, relative)))
+        # Python rewrites bytecode, so the archive takes whatever each module has at the time.
+        if find_root(parent, [prefix]) and not parent.endswith("/__pycache__") and os.path.lexists(f"{parent}/{name}"):
+            yield f"{resolve(parent)}/{name}"
+
+
+def _is_python_script(path: str) -> bool:
+    if not os.path.isfile(path):
+        return False
+    with open(path, "rb") as file:
+        return _PYTHON_SCRIPT.match(file.read(1024)) is not None
+
+
+def _is_listed(name: str) -> bool:
+    return name not in _UNLISTED_DIRECTORIES and not name.endswith((".cache", ".dist-info", ".egg-info"))

@@ -1,0 +1,173 @@
+"""The packages that a caller sends as they are installed, such as a conda environment.
+
+Their links may point anywhere. The worker therefore creates those last, and then never opens a path below the tree.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import hashlib
+import os
+import zlib
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path, PurePosixPath
+from typing import Final
+from weakref import WeakValueDictionary
+
+import attrs
+import structlog
+import trio
+
+from swarm.content.call_reports import INPUT_TOO_LARGE
+from swarm.content.file_archive import MAX_MEMBERS, PIECE_BYTES
+from swarm.content.installed import Entry, Installation, Kind, Stream, read_entries
+from swarm.content.manifest import ContentRef
+from swarm.content.trees import measure_member
+from swarm.errors import MalformedInput
+from swarm.executors.base import TaskFailed, Tools
+from swarm.model import Reason
+from swarm.storage.disk_full import is_out_of_space
+from swarm.worker.code.commands import MEASURE_STEP, build_error
+from swarm.worker.inputs.cache import InputCache, Workspace
+
+__all__: list[str] = []
+
+_ARCHIVE_NAME: Final = "installed"
+_MARKER_FILE: Final = "complete"
+
+log = structlog.get_logger()
+
+
+@attrs.frozen
+class Unpacked:
+    """A caller's installation, and the directory that stands for the root of its paths, if it has an archive."""
+
+    installation: Installation
+    tree: Path | None = None
+
+    def list_mounts(self) -> list[tuple[Path, PurePosixPath]]:
+        return [(Path(f"{self.tree}{path}"), PurePosixPath(path)) for path in self.installation.mounts]
+
+
+class InstalledPackages:
+    """The unpacked archives in a worker's cache. Each belongs to one requester, and serves all of their jobs."""
+
+    def __init__(self, cache: InputCache) -> None:
+        self._cache: Final = cache
+        self._locks: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
+
+    @contextlib.asynccontextmanager
+    async def open(
+        self, installation: Installation, archive: ContentRef | None, sender: str, tools: Tools
+    ) -> AsyncIterator[Unpacked]:
+        """Yield an installation's files, which are not evicted during the context.
+
+        Raises:
+            TaskFailed: The archive is invalid, or does not fit.
+            TaskDeferred: It cannot be downloaded at present.
+        """
+        if archive is None:
+            if installation.mounts:
+                raise TaskFailed(Reason.BAD_SPEC, "the call lacks the archive of its installed packages")
+            yield Unpacked(installation)
+            return
+        self._cache.check_size(archive.size_bytes + installation.size_bytes)
+        key = repr((sender, archive.cid, installation.mounts))  # only these mounts are checked
+        name = "installed-" + hashlib.sha256(key.encode()).hexdigest()[:32]
+        async with self._cache.open_workspace(name) as workspace:
+            marker = workspace.path / _MARKER_FILE
+            unpacked = Unpacked(installation, workspace.path / "tree")
+            async with self._locks.setdefault(name, trio.Lock()):
+                if not marker.exists():
+                    async with tools.open_input(archive, _ARCHIVE_NAME) as file:
+                        await self._fill(workspace, file, unpacked)
+                    marker.touch()
+            yield unpacked
+
+    async def _fill(self, workspace: Workspace, archive: Path, unpacked: Unpacked) -> None:
+        started_at = trio.current_time()
+        step_bytes = MEASURE_STEP * self._cache.max_bytes
+        measured_bytes = 0
+
+        def reserve(total_bytes: int) -> None:
+            nonlocal measured_bytes
+            trio.from_thread.check_cancelled()
+            if total_bytes > measured_bytes + step_bytes:
+                measured_bytes = total_bytes
+                trio.from_thread.run(workspace.measure)
+
+        await workspace.clear()
+        try:
+            await trio.to_thread.run_sync(unpack, archive, unpacked, reserve)
+            await workspace.measure()
+        except BaseException as exc:
+            with trio.CancelScope(shield=True):
+                await workspace.clear()
+            if isinstance(exc, OSError) and is_out_of_space(exc):
+                detail = "this worker's disk has no room for the installed packages"
+                raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True) from exc
+            if isinstance(exc, MalformedInput | OSError | EOFError | zlib.error):
+                cause = getattr(exc, "strerror", None) or exc
+                raise build_error(f"the installed packages cannot be unpacked: {cause}") from exc
+            raise
+        log.info("packages_unpacked", took_s=round(trio.current_time() - started_at, 1))
+
+
+def unpack(archive: Path, unpacked: Unpacked, reserve: Callable[[int], None]) -> None:
+    """Create a tree. ``reserve`` gets the total size before each file is written.
+
+    Raises:
+        MalformedInput: The archive is invalid, or larger than its installation says.
+        OSError: It repeats a path, or the tree cannot be written.
+    """
+    assert unpacked.tree is not None  # noqa: S101 -- there is an archive
+    top = os.fsencode(unpacked.tree)
+    directories = _Directories(top)
+    # A link can then replace neither a mount, nor a parent of any other entry.
+    for mount in unpacked.installation.mounts:
+        directories.create(os.fsencode(mount))
+    links: list[Entry] = []
+    total_bytes = 0
+    with gzip.open(archive) as stream:
+        for entry in read_entries(stream):
+            total_bytes += measure_member(entry.size_bytes + len(entry.target))
+            if total_bytes > unpacked.installation.size_bytes:
+                raise MalformedInput("they are larger than declared")
+            reserve(total_bytes + directories.size_bytes)
+            directories.create(entry.path if entry.kind is Kind.DIRECTORY else os.path.dirname(entry.path))
+            if entry.kind is Kind.FILE:
+                _write_file(stream, entry, top + entry.path)
+            elif entry.kind is Kind.LINK:
+                links.append(entry)
+    for entry in links:
+        os.symlink(entry.target, top + entry.path)
+
+
+class _Directories:
+    def __init__(self, top: bytes) -> None:
+        os.mkdir(top)
+        self._top: Final = top
+        self._created: Final = {b"/"}
+
+    @property
+    def size_bytes(self) -> int:
+        return len(self._created) * measure_member(0)
+
+    def create(self, path: bytes) -> None:
+        if path in self._created:
+            return
+        if len(self._created) > MAX_MEMBERS:
+            raise MalformedInput(f"there are more than {MAX_MEMBERS:,} directories")
+        self.create(os.path.dirname(path))
+        os.mkdir(self._top + path)
+        self._created.add(path)
+
+
+def _write_file(stream: Stream, entry: Entry, path: bytes) -> None:
+    with open(path, "xb") as file:
+        while (remaining_bytes := entry.size_bytes - file.tell()) > 0:
+            if not file.write(stream.read(min(remaining_bytes, PIECE_BYTES))):
+                raise MalformedInput("a file is incomplete")
+    os.chmod(path, 0o755 if entry.is_executable else 0o644)
+    os.utime(path, ns=(entry.modified_ns, entry.modified_ns))
