@@ -66,16 +66,16 @@ class CondaEnvironment:
         return any(relative in record.files for record in self.list_records())
 
     def list_variables(self) -> dict[str, str]:
-        """Return the variables that its activation has set, apart from those that may be secret."""
-        names = {"CONDA_PREFIX", *self._list_assigned()}
-        variables = {}
-        for name in sorted(names & INITIAL_VARIABLES.keys() - MACHINE_VARIABLES):
-            value = INITIAL_VARIABLES[name]
-            if name.startswith(_LOCAL_PREFIXES) or has_suspect_name(name) or is_secret_variable(name, value):
-                continue
-            if self.prefix in value or is_plain(value):
-                variables[name] = value
-        return variables
+        """Return the variables that its activation has set."""
+        names = {"CONDA_PREFIX", *self._list_assigned()} - MACHINE_VARIABLES
+        variables = sorted(INITIAL_VARIABLES.items())
+        return {name: value for name, value in variables if name in names and not name.startswith(_LOCAL_PREFIXES)}
+
+    def is_secret(self, name: str, value: str) -> bool:
+        """Return whether one of those must stay here. Unlike the program, activation sets them for any purpose."""
+        if has_suspect_name(name) or is_secret_variable(name, value):
+            return True
+        return self.prefix not in value and not is_plain(value)
 
     def _list_assigned(self) -> Iterator[str]:
         """Yield the variables that its scripts may assign, and those of ``conda env config vars``."""

@@ -100,9 +100,19 @@ class Installed:
         variables: dict[str, str] = {}
         for prefix in self._prefixes:
             variables |= CondaEnvironment(prefix).list_variables()
+        for name in self.list_withheld():
+            del variables[name]
         if search_path := self._list_search_path():
             variables["PYTHONPATH"] = os.pathsep.join(search_path)
         return variables
+
+    def list_withheld(self) -> list[str]:
+        """Return the variables of activation that may be secret."""
+        names: set[str] = set()
+        for environment in self.environments:
+            variables = environment.list_variables()
+            names.update(name for name, value in variables.items() if environment.is_secret(name, value))
+        return sorted(names - {"CONDA_PREFIX"})
 
     def list_programs(self) -> tuple[str, ...]:
         """Return the entries of ``PATH`` that workers get."""
@@ -112,7 +122,7 @@ class Installed:
     def describe(self) -> Iterator[str]:
         """Yield a line for each environment, and one for the other packages."""
         for prefix in self._prefixes:
-            count = sum(1 for package in self.packages if find_root(package.paths[0], [prefix]))
+            count = len(CondaEnvironment(prefix).list_records())
             yield f"the conda environment {show_path(Path(prefix))}, with {number_of(count, 'package')}"
         others = [one for one in self.distributions if not find_root(str(one.directory), self._prefixes)]
         if others:
@@ -242,4 +252,6 @@ def _is_python_script(path: str) -> bool:
 
 
 def _is_listed(name: str) -> bool:
-    return name not in _UNLISTED_DIRECTORIES and not name.endswith((".cache", ".dist-info", ".egg-info"))
+    return name not in _UNLISTED_DIRECTORIES and not name.endswith(
+        (".cache", ".dist-info", ".egg-info", ".messages.txt")
+    )

@@ -17,6 +17,7 @@ from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line, escape_text
 from swarm.pool.log import POOL_LOG
 from swarm.privacy.files import find_secret_files
+from swarm.privacy.names import is_environment
 
 if TYPE_CHECKING:
     from swarm.code.dependencies import Dependencies
@@ -136,6 +137,8 @@ class Notices:
         remedy = self._remedies.get(kind, _TEXTS[kind][1])
         if "{path}" not in remedy:
             return remedy
+        if any(is_environment(str(parent)) for parent in Path(name).absolute().parents if parent != Path.cwd()):
+            return "That path is in an environment, but belongs to none of its packages.\nUse one outside of it."
         remedy = remedy.format(path=shell.quote(_choose_shared_path(name)))
         if _is_temporary(name):
             remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory, and send it."

@@ -94,6 +94,8 @@ def measure_packages(packages: Sequence[Package]) -> int:
 def describe_left_out(installed: Installed, limit: int = _MAX_LISTED) -> Iterator[str]:
     if paths := [show_path(Path(path)) for path in installed.list_left_out()]:
         yield format_list("These files stay here, because they are private or belong to no package:", paths, limit)
+    if names := installed.list_withheld():
+        yield format_list("These variables of conda may be secret, and stay here:", names, limit)
 
 
 def _check(installed: Installed, layout: Layout | None) -> None:

@@ -1,0 +1,157 @@
+"""Conda environments and compiled code reach workers as they are installed."""
+
+import os
+import shutil
+import socket
+
+import pytest
+
+from tests.acceptance.harness import Scene
+from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_sent_code import Lab
+from tests.conda_environment import COMPILED, SITE, add_package, add_python, install_compiled
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+pytestmark = pytest.mark.xdist_group("installed")  # so that the swarm is started only once
+
+KEY = "planted-key-in-the-environment"
+TILES = """
+import multiprocessing, os, subprocess, sys
+import native
+
+def work(number):
+    tile = subprocess.run(f"tiler {number}", shell=True, capture_output=True, text=True).stdout
+    return tile, native._speedups.__file__, sys.executable, os.path.islink(f"{sys.prefix}/share/current")
+
+with multiprocessing.Pool(2) as pool:
+    print(pool.map(work, range(2)))
+"""
+UNTIL_HELPED = f"""
+import multiprocessing, socket, subprocess, time
+from kernels import _speedups
+
+def work(number):
+    time.sleep(0.2)
+    output = subprocess.run("aligner 2> /dev/null", shell=True, capture_output=True, text=True).stdout
+    return output + _speedups.__name__, socket.gethostname()
+
+with multiprocessing.Pool(2) as pool:
+    deadline = time.monotonic() + {TEST_TIMEOUT_S}
+    results = set()
+    while len(results) < 2 and time.monotonic() < deadline:
+        results.update(pool.map(work, range(24)))
+print(sorted(results))
+"""
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("installed")) as scene:
+        yield Caller(Lab(scene))
+
+
+def create_environment(caller, name):
+    """Return a conda environment with a compiled package, and the variables with which it is active."""
+    prefix = caller.home / name
+    add_python(prefix)
+    install_compiled(prefix / SITE, "native")
+    return prefix, {"PATH": f"{prefix}/bin:/usr/bin:/bin", "CONDA_PREFIX": str(prefix)}
+
+
+def read_unpacked(caller):
+    files = caller.lab.worker.data.glob("inputs/work-installed-*/**/*")
+    return b"".join(file.read_bytes() for file in files if not file.is_symlink() and file.is_file())
+
+
+def test_a_conda_environment_is_sent_once_and_without_its_secrets(caller):
+    prefix, variables = create_environment(caller, "geo")
+    files = {
+        "bin/tiler": '#!/bin/sh\necho "$1 $(cat "$TILER_DATA/grid")"',
+        "share/v1/grid": "mercator",
+        "etc/conda/activate.d/tiler.sh": "export TILER_DATA=$CONDA_PREFIX/share/current TILER_TOKEN=$(cat ~/token)",
+    }
+    add_package(prefix, "tiler", files, {"share/current": "v1"})
+    write_files(prefix, {"share/v1/deploy.txt": KEY, "conda-meta/history": KEY})
+    write_files(caller.home, {"tiles.py": TILES})
+    variables |= {"TILER_DATA": f"{prefix}/share/current", "TILER_TOKEN": KEY}
+
+    first, functions = caller.compare("tiles.py", **variables)
+    second, _ = caller.compare("tiles.py", **variables)
+    add_package(prefix, "datum", {"share/datum": "x" * 3000})
+    third, _ = caller.compare("tiles.py", **variables)
+
+    assert functions == {"tiles.work"}
+    assert "runs on this machine" not in first + second + third
+    assert "the conda environment geo, with " in first
+    assert "belong to no package:\n  geo/share/v1/deploy.txt\n" in first
+    assert "may be secret, and stay here: TILER_TOKEN" in " ".join(first.split())
+    assert "which the root already has" in second
+    assert "Sending 3 kB of installed files" in third.replace("3.0", "3")
+    assert b"mercator" in read_unpacked(caller)
+    assert KEY.encode() not in read_unpacked(caller)
+    assert not any(KEY.encode() in file.read_bytes() for file in caller.lab.worker.data.glob("inputs/*/data"))
+
+
+def test_links_and_variables_do_not_lead_out_of_the_sandbox(caller):
+    prefix, variables = create_environment(caller, "hostile")
+    others = caller.lab.worker.data / "inputs"
+    targets = (caller.lab.home, others, "../" * 30 + str(others), "../" * (len(prefix.parts) + 2), f"/oldroot{others}")
+    links = {f"share/{number}": target for number, target in enumerate(targets)}
+    add_package(prefix, "links", {"etc/conda/activate.d/loader.sh": "export LD_BIND_NOW=1"}, links)
+    source = f"""
+import multiprocessing, os, native, sys
+def look(number):
+    return os.popen(f"ls {{sys.prefix}}/share/{{number}}/ 2> /dev/null").read(), native.VERSION
+def has_variable(pid):
+    return native and "LD_BIND_NOW" in open(f"/proc/{{pid}}/environ").read()
+with multiprocessing.Pool(2) as pool:
+    print(pool.map(has_variable, [1, "self"]), pool.map(look, range({len(links)})))
+"""
+
+    done = caller.run(SWARM, "python", "--no-local", "-c", source, LD_BIND_NOW="1", **variables)
+
+    assert done.stdout.startswith("[False, True] [("), done.stderr  # the first process is bubblewrap's
+    assert "diary.txt" not in done.stdout
+    assert "work-" not in done.stdout
+    assert "belongs to none of its packages" in done.stderr
+
+
+def test_a_compiled_package_joins_the_wheels_and_an_illegal_instruction_is_the_workers_lack(caller):
+    install_compiled(caller.home / "venv" / SITE, "tuned")
+    source = """
+import multiprocessing, os, signal, socket, tuned
+def locate(_):
+    return tuned._speedups.__file__
+def multiply(number):
+    if socket.gethostname() == "sandbox":
+        os.kill(os.getpid(), signal.SIGILL)
+    return 2 * number
+with multiprocessing.Pool(2) as pool:
+    print(pool.map(locate, [0]), pool.map(multiply, [21]))
+"""
+    write_files(caller.home, {"tuning.py": source})
+
+    messages, functions = caller.compare("tuning.py")
+
+    assert functions == {"tuning.locate"}
+    assert "installed files to the workers, from:\n  tuned 1.0\n" in messages
+    assert "tuning.multiply() runs on this machine" in messages
+    assert "SIGILL" in messages
+
+
+def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_local(caller):
+    add_package(caller.home / "tools", "aligner", {"bin/aligner": "#!/bin/sh\nprintf ACGT"})
+    write_files(
+        caller.home, {"study/align.py": UNTIL_HELPED, "study/kernels/__init__.py": "", "study/.gitignore": "*.so"}
+    )
+    shutil.copy(COMPILED, caller.home / "study/kernels")
+    path = os.pathsep.join([f"{caller.home}/tools/bin", caller.build_environment()["PATH"]])
+
+    done = caller.run(SWARM, "python", "--with-local", "study/align.py", PATH=path)
+    plan = caller.run(SWARM, "python", "--dry-run", "study/align.py", PATH=path)
+
+    expected = sorted(("ACGTkernels._speedups", host) for host in ("sandbox", socket.gethostname()))
+    assert done.stdout == f"{expected}\n", done.stderr
+    assert "the conda environment tools, with 1 package\n" in done.stderr
+    assert "which is not sent, because it is compiled" in plan.stdout
