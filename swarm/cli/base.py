@@ -98,6 +98,18 @@ class LazyGroup(SectionedGroup):
             command.common_options = COMMON_OPTIONS.get(cmd_name, "")
         return command
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse a command line, and say where an option belongs if it comes before its command."""
+        commands = [word for word in args if word in self.lazy]
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as exc:
+            command = self.get_command(ctx, commands[0]) if commands else None
+            if command is None or not any(exc.option_name in parameter.opts for parameter in command.params):
+                raise
+            example = f"{ctx.command_path} {commands[0]} {exc.option_name} …"
+            raise click.UsageError(f"the option {exc.option_name} goes after {commands[0]}: {example}", ctx) from None
+
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -107,7 +119,18 @@ class LazyGroup(SectionedGroup):
         except click.NoSuchCommand as exc:
             if exc.command_name.endswith(".py") and "python" in self.lazy:
                 raise click.UsageError("to run a script, use: swarm python SCRIPT", ctx) from None
+            if "python" in self.lazy and _is_python_command(exc.command_name):
+                message = f"to run an installed command, use: swarm python {exc.command_name}"
+                raise click.UsageError(message, ctx) from None
             raise click.NoSuchCommand(exc.command_name, possibilities=self.lazy, ctx=ctx) from None
+
+
+def _is_python_command(name: str) -> bool:
+    from swarm.dropin.launcher.commands import locate_command, read_command
+
+    with contextlib.suppress(ConfigurationError, OSError):
+        return (path := locate_command(name)) is not None and bool(read_command(path))
+    return False
 
 
 def run(command: click.Command, arguments: Sequence[str] | None = None, *, program: str) -> int:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import difflib
 import os
-import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
 
 from swarm.cli.base import Command
 from swarm.cli.jobs.python_options import OPTIONS, PLACES, start_program
+from swarm.dropin.launcher.commands import has_flag, locate_command, split_flags
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
@@ -37,6 +37,7 @@ def _add_options(function: Callable[..., None]) -> Callable[..., None]:
     context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
     examples=[
         ("run a script", "swarm python analysis.py --scale 10"),
+        ("run an installed command", "swarm python pylint -j 8 src"),
         ("also use two servers that you can reach with ssh", "swarm python --on lab1,lab2 analysis.py"),
         ("use four Slurm jobs of eight cores", "swarm python --on '4*ssh login srun -c8' analysis.py"),
         ("let its calls read one directory and write another", "swarm python --read data --files results convert.py"),
@@ -45,43 +46,40 @@ def _add_options(function: Callable[..., None]) -> Callable[..., None]:
     ],
 )
 @_add_options
-@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="(SCRIPT | -m MODULE) [ARGS]...")
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="(SCRIPT | COMMAND | -m MODULE) [ARGS]...")
 def python(arguments: tuple[str, ...], **options: Any) -> None:
     """Run an unchanged Python program, with its pools on the swarm.
 
     This replaces multiprocessing.Pool, ProcessPoolExecutor and joblib's processes, also inside libraries. It uses the
-    python on PATH, whose environment need not have this project. Put these options before the script.
+    python on PATH, or an installed command's own. That environment need not have this project. Put these options
+    before the script.
     """
     if not arguments:
-        raise click.UsageError("name a script, or a module with -m")
+        raise click.UsageError("name a script, an installed command, or a module with -m")
     if sum(options[name] for name in PLACES) > 1:
         raise click.UsageError("use only one of --local, --with-local and --no-local")
-    shares_files = options["files"] or options["read"]
-    if shares_files and os.path.exists(arguments[0]) and any(word.endswith(".py") for word in arguments[1:]):
-        _check_script(arguments[0])
-    for flag in _iter_flags(arguments):
+    flags, index = split_flags(arguments)
+    if index == 0 and any(word.endswith(".py") for word in arguments[1:]):
+        _check_script(arguments[0], options)
+    for flag in flags:
         if flag.startswith("--") and flag != "--version":
             known = [name for parameter in python.params for name in parameter.opts]
             raise click.NoSuchOption(flag, possibilities=difflib.get_close_matches(flag, known))
-        if re.match(r"-[^WXcm]*[EIS]", flag):
+        if has_flag([flag], "EIS"):
             raise ConfigurationError(f"Python's option {flag} would keep the pools from being replaced")
     start_program(arguments, options)
 
 
-def _iter_flags(arguments: Iterable[str]) -> Iterator[str]:
-    """Yield Python's own options, without the values that follow them."""
-    words = iter(arguments)
-    for word in words:
-        if word == "-" or not word.startswith("-"):
-            return
-        yield word
-        if re.match("-[^WX-]*[cm]", word):
-            return
-        if re.fullmatch("-[^WX]*[WX]", word):
-            next(words, None)
-
-
-def _check_script(path: str) -> None:
-    if not path.endswith((".py", ".pyz")) and not os.access(f"{path}/__main__.py", os.R_OK):
+def _check_script(name: str, options: Mapping[str, Any]) -> None:
+    """Refuse a word before a script's name that was probably meant as a second value of an option."""
+    is_program = os.path.isfile(name) and os.access(name, os.X_OK)
+    if name.endswith((".py", ".pyz")) or is_program or os.access(f"{name}/__main__.py", os.R_OK):
+        return
+    if locate_command(name) is not None:
+        return
+    if os.path.exists(name) and (options["files"] or options["read"]):
         hint = "--read and --files take one path each, so repeat them: --read data --read models"
-        raise ConfigurationError(f"{path} is not a script", hint=hint)
+        raise ConfigurationError(f"{name} is not a script", hint=hint)
+    if not os.path.exists(name) and options["on"]:
+        hint = f"separate hosts with commas: --on {options['on'][-1]},{name}"
+        raise ConfigurationError(f"{name} is not a script or a command", hint=hint)

@@ -105,14 +105,14 @@ def parse_ordinary(words: Sequence[str]) -> tuple[list[str], dict[str, Any]] | N
             return None
     if not arguments or sum(values[name] for name in PLACES) > 1:
         return None
-    shares_files = bool(values["files"] or values["read"])
-    return (arguments, values) if _starts_program(arguments[0], shares_files=shares_files) else None
+    has_lists = bool(values["files"] or values["read"] or values["on"])
+    return (arguments, values) if _starts_program(arguments[0], has_lists=has_lists) else None
 
 
-def _starts_program(word: str, *, shares_files: bool) -> bool:
+def _starts_program(word: str, *, has_lists: bool) -> bool:
     if word.startswith("-"):
         return word in ("-c", "-m")
-    return word.endswith(".py") or not shares_files  # in --read a b, the second path is not a script
+    return word.endswith(".py") or not has_lists  # in --read a b or --on a b, the second value is not a script
 
 
 def _get_default(option: Option) -> object:

@@ -17,12 +17,17 @@ _PRINT_EXECUTABLE: Final = "import sys; sys.stdout.write(sys.executable)"
 
 
 def find_python() -> str:
-    for name in ("python", "python3"):
-        for directory in os.get_exec_path():
-            path = os.path.join(directory, name)
-            if os.path.isfile(path) and os.access(path, os.X_OK):
-                return path
+    if path := find_on_path("python") or find_on_path("python3"):
+        return path
     raise ConfigurationError("there is no python on PATH", hint="activate your program's environment")
+
+
+def find_on_path(name: str) -> str | None:
+    for directory in os.get_exec_path():
+        path = os.path.join(directory, name)
+        if os.path.isfile(path) and os.access(path, os.X_OK):
+            return path
+    return None
 
 
 def find_runtime(python: str) -> str:

@@ -12,13 +12,15 @@ import os
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 from swarm.api.login import has_login, uses_saved_login
 from swarm.dropin.hosts.client import Hub, get_own_installation
 from swarm.dropin.hosts.places import ON_VARIABLE, Place, resolve_places
+from swarm.dropin.launcher.commands import allow_variables, has_flag, locate_command, read_command, split_flags
 from swarm.dropin.launcher.interpreters import find_python, find_runtime
 from swarm.dropin.with_local import WITH_LOCAL_VARIABLE, resolve_with_local
+from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
 
@@ -26,10 +28,23 @@ _STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
 _BACKLOG: Final = 128
 
 
+class _Program(NamedTuple):
+    """An interpreter, its arguments and its runtime directory.
+
+    Attributes:
+        ignores_variables: It is a command that asks Python to ignore variables such as ``PYTHONPATH``, as pipx's do.
+    """
+
+    python: str
+    arguments: Sequence[str]
+    runtime: str
+    ignores_variables: bool = False
+
+
 def launch_program(
     arguments: Sequence[str], options: Mapping[str, Any], *, is_local: bool, is_dry_run: bool = False
 ) -> NoReturn:
-    """Run ``python`` with some arguments. ``options`` are keyword arguments for all of its pools."""
+    """Run ``python`` with some arguments, or an installed command. ``options`` are keyword arguments for all pools."""
     started_at = time.monotonic()
     if is_local:
         os.environ.pop(WITH_LOCAL_VARIABLE, None)
@@ -41,25 +56,58 @@ def launch_program(
     options = {**options, **_check_paths(options)}
     if not places:
         options["with_local"] = resolve_with_local(options["with_local"])
-    python = find_python()
-    python_path = os.environ.get("PYTHONPATH", "")
-    launch: dict[str, Any] = {"runtime": find_runtime(python), "python_path": python_path, "options": options}
+    program = _find_program(arguments, may_run_plainly=not is_dry_run and options["with_local"] is not False)
+    command = [program.python, *program.arguments]
+    launch: dict[str, Any] = {"runtime": program.runtime, "options": options}
     launch["started_at"] = started_at
     launch["is_local"] = is_local
     launch["installation"] = get_own_installation()
     has_root = not is_local and bool(places or has_login(os.environ))
     launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}
-    variables = dict(os.environ, PYTHONPATH=os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path))))
-    if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
-        variables["PYTHONHASHSEED"] = str(_choose_hash_seed(arguments, is_resumed=options["resume"]))
+    variables, launch["variables"] = _build_variables(program, is_resumed=options["resume"])
     if not is_dry_run:
         if places:
             access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
-            launch["hub"] = Hub.start(places, [python, *arguments], launch["installation"], **access).directory
+            launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
         is_dormant = not has_root or bool(resolve_with_local(options["with_local"], places))
         launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)
-    os.execve(python, [python, *arguments], variables)  # noqa: S606 -- the user's own command
+    os.execve(program.python, command, variables)  # noqa: S606 -- the user's own command
+
+
+def _find_program(arguments: Sequence[str], *, may_run_plainly: bool) -> _Program:
+    """Return what to run. An installed command whose pools cannot be replaced takes over this process, if it may."""
+    _, index = split_flags(arguments)
+    if index is None or (path := locate_command(arguments[index])) is None:
+        python = find_python()
+        return _Program(python, arguments, find_runtime(python))
+    command = read_command(path)
+    rest = [*arguments[:index], command.script, *arguments[index + 1 :]]
+    try:
+        if has_flag(command.flags, "S"):
+            raise ConfigurationError("it starts Python with -S, which keeps its pools from being replaced")
+        runtime = find_runtime(command.python)
+    except ConfigurationError as exc:
+        if not may_run_plainly:
+            raise ConfigurationError(f"{arguments[index]} cannot use workers, because {exc}") from exc
+        reason = str(exc).partition("\n")[0]
+        print(f"{arguments[index]} runs on this machine, because {reason}.", file=sys.stderr, flush=True)
+        os.execv(command.python, [command.python, *command.flags, *rest])  # noqa: S606 -- the user's own command
+    return _Program(command.python, [*allow_variables(command.flags), *rest], runtime, has_flag(command.flags, "EI"))
+
+
+def _build_variables(program: _Program, *, is_resumed: bool) -> tuple[dict[str, str], dict[str, str]]:
+    """Return the variables with which Python starts, and those that the program gets back once it has started."""
+    variables = dict(os.environ)
+    names = {"PYTHONPATH"}
+    if program.ignores_variables:
+        names = {name for name in variables if name.startswith("PYTHON")} - {"PYTHONHASHSEED"}
+    original = {name: variables.pop(name) for name in names if name in variables}
+    python_path = None if program.ignores_variables else original.get("PYTHONPATH")
+    variables["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path)))
+    if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
+        variables["PYTHONHASHSEED"] = str(_choose_hash_seed(program.arguments, is_resumed=is_resumed))
+    return variables, original
 
 
 def _check_values(options: Mapping[str, Any]) -> tuple[int | None, tuple[Place, ...]]:

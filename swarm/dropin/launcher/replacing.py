@@ -126,9 +126,9 @@ def _follow_restarts(launch: Mapping[str, Any], variables: Mapping[str, str]) ->
     def replace_with_variables(path: Any, argv: Any, env: Any) -> Any:
         if is_restart(path):
             env = {os.fsdecode(name): os.fsdecode(value) for name, value in env.items()}
-            python_path = env.get("PYTHONPATH", "")
-            env["PYTHONPATH"] = os.pathsep.join(filter(None, (startup, python_path)))
-            env["SWARM_LAUNCH"] = json.dumps({**launch, "python_path": python_path})
+            original = {"PYTHONPATH": env["PYTHONPATH"]} if "PYTHONPATH" in env else {}
+            env["PYTHONPATH"] = os.pathsep.join(filter(None, (startup, *original.values())))
+            env["SWARM_LAUNCH"] = json.dumps({**launch, "variables": original})
         return execve(path, argv, env)
 
     @functools.wraps(execv, assigned=("__name__", "__qualname__", "__doc__"))

@@ -34,9 +34,12 @@ def prepare_runtime(python: str) -> Path:
     )
     version, _, abi = done.stdout.strip().partition(" ")
     if version not in PYTHONS:
+        supported = f"{PYTHONS[0]} to {PYTHONS[-1]}"
         raise ConfigurationError(
-            f"{python} is Python {version}" if version else f"{python} does not start: {done.stderr.strip()}",
-            hint=f"activate an environment with Python {PYTHONS[0]} to {PYTHONS[-1]}",
+            f"{python} is Python {version}, and workers need {supported}"
+            if version
+            else f"{python} does not start: {done.stderr.strip()}",
+            hint=f"activate an environment with Python {supported}",
         )
     is_own_version = abi == sysconfig.get_config_var("SOABI")
     sources = [

@@ -20,9 +20,8 @@ def _start() -> Callable[[], None]:
     imports = importlib.import_module("swarm_imports")
     del sys.modules[imports.__name__]
     sys.path.remove(os.path.dirname(__file__))
-    os.environ["PYTHONPATH"] = launch["python_path"]  # the program's own subprocesses are ordinary ones
-    if not launch["python_path"]:
-        del os.environ["PYTHONPATH"]
+    del os.environ["PYTHONPATH"]  # the program's own subprocesses are ordinary ones
+    os.environ.update(launch["variables"])
     replacing = _load_drop_ins(imports, launch["runtime"])
     replacing.replace_pools(launch, variables)
     return lambda: replacing.shorten_setup_errors(launch)
