@@ -70,6 +70,7 @@ class Core:
         variables: Environment variables that the calls have in place of the program's.
 
     Attributes:
+        is_outdated: The next prepared call needs a ``refresh``. Other calls do not use our copy of the globals.
         is_preparing: The last calls were prepared.
         starts_here: New calls go to the own lane, and the pool looks like a standard one.
     """
@@ -92,6 +93,7 @@ class Core:
             placement = follow_earlier_run(placement, is_own=runs.is_own)
         if options.places and not LAUNCH.is_local:
             open_hub(options)  # its hosts get ready meanwhile
+        self.is_outdated = False
         self.is_preparing = True
         self.starts_here = placement.starts_here
         self._recorder: Final = Recorder(runs, is_resumed=options.resumes)
@@ -132,6 +134,7 @@ class Core:
     def refresh(self) -> None:
         """Let later calls see the program's globals as they are now."""
         with self._lock:
+            self.is_outdated = False
             self._program = self._read_globals()
             self._preparer.begin(self._program)
             self._holder.hold(self._program)
@@ -223,7 +226,11 @@ class Core:
     def _read_globals(self) -> Globals:
         processes = self._pool.processes
         initializer = None if processes.initializer is None else (processes.initializer, processes.initargs)
-        program = Globals(has_options=processes.context is not None, initializer=initializer)  # loky sends no options
+        program = Globals(
+            has_options=processes.context is not None,  # loky sends no options
+            initializer=initializer,
+            copies_definitions=processes.dill_pickler is not None,
+        )
         program.environment.update(self._variables)
         return program
 
@@ -263,7 +270,7 @@ class Core:
         is_prepared, size = self._planner.plan(chunk, series, can_prepare=not self._shares_objects)
         self.is_preparing = is_prepared
         is_single = chunk.function is None or not series.has_chunks
-        if is_single and not (is_prepared or self._shares_objects):
+        if is_single and not (is_prepared or self._shares_objects or self.own.uses_loky):
             self.shortcut.open(chunk.get_function(), name_function(chunk.get_function()))
         return is_prepared, size
 
@@ -273,6 +280,8 @@ class Core:
         series = piece.series
         if self._recorder.is_resumed and not (series.count and series.is_frozen):
             self._recorder.runs.local_tasks.begin_submission(starts_map=series.key is not None and not series.count)
+        if is_prepared and self.is_outdated:
+            self.refresh()
         if is_prepared and not self._shares_objects:
             calls, failures = self._prepare(piece)
             if calls or (failures and not self.starts_here):
@@ -411,12 +420,17 @@ def _finish_at_exit(*, has_threads: bool = True) -> None:
         scheduler.wait()
 
 
-@functools.cache
-def _register_exit_again() -> None:
-    """Run our hook before that of the dispatcher, which knows only the calls that have become tasks."""
+def finish_first_at_exit() -> None:
+    """End the pools before the hooks run that have been registered so far."""
     threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
 
 
-threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
+@functools.cache
+def _register_exit_again() -> None:
+    """Run our hook before that of the dispatcher, which knows only the calls that have become tasks."""
+    finish_first_at_exit()
+
+
+finish_first_at_exit()
 atexit.register(_finish_at_exit, has_threads=False)
 os.register_at_fork(after_in_child=_schedulers.clear)

@@ -9,7 +9,7 @@ import itertools
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
@@ -106,24 +106,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
-        is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
-        count = MapCount()
-        series = Series(
-            has_chunksize=chunksize > 1,
-            has_chunks=chunksize > 1,
-            is_frozen=is_frozen,
-            key=count,
-        )
-        mapping = _Map(core, fn, series, timeout)
-        rows = zip(*iterables, strict=False)
-        chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
-        with core.scheduler.hold() if is_frozen else contextlib.nullcontext():
-            for chunk in itertools.islice(chunks, buffersize):
-                mapping.submit(chunk)
-        if buffersize is None:
-            count.size = series.count
-        mapping.series.pickler = None  # it holds the last arguments
-        return mapping.iterate(chunks, chunksize)
+        return map_calls(core, fn, iterables, timeout_s=timeout, chunksize=chunksize, buffersize=buffersize)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the job once the submitted ones have finished."""
@@ -150,6 +133,36 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         if self._core is not None:
             self._core.terminate()
         super()._force_shutdown(operation)  # type: ignore[misc]
+
+
+def map_calls(
+    core: Core,
+    function: Any,
+    iterables: Sequence[Iterable[Any]],
+    *,
+    timeout_s: float | None,
+    chunksize: int,
+    buffersize: int | None = None,
+) -> Iterator[Any]:
+    """Submit the calls of an executor's ``map``, and return the iterator of their results."""
+    is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
+    count = MapCount()
+    series = Series(
+        has_chunksize=chunksize > 1,
+        has_chunks=chunksize > 1,
+        is_frozen=is_frozen,
+        key=count,
+    )
+    mapping = _Map(core, function, series, timeout_s)
+    rows = zip(*iterables, strict=False)
+    chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
+    with core.scheduler.hold() if is_frozen else contextlib.nullcontext():
+        for chunk in itertools.islice(chunks, buffersize):
+            mapping.submit(chunk)
+    if buffersize is None:
+        count.size = series.count
+    mapping.series.pickler = None  # it holds the last arguments
+    return mapping.iterate(chunks, chunksize)
 
 
 class _Processes(collections.UserDict[int, Any]):

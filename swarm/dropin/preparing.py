@@ -11,7 +11,6 @@ import itertools
 import pickle
 import time
 from collections.abc import Sequence
-from multiprocessing.reduction import ForkingPickler
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
@@ -156,7 +155,7 @@ class Preparer:
     def pickle_together(self, piece: Piece) -> Call:
         """Return one call for all of a piece. The errors of the standard pickler pass through."""
         chunk = piece.chunk
-        data = b"" if self._own.uses_loky else bytes(ForkingPickler.dumps(chunk))
+        data = b"" if self._own.uses_loky else self._own.pickle_chunk(chunk)
         name = name_function(chunk.get_function())
         if (context := self._contexts.get((name,))) is None:
             context = self._contexts[name,] = Context(name, None, self.program)
@@ -179,7 +178,7 @@ class Preparer:
 
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
-            reducer = reduce_argument if chunk.scope is None else reduce_for_loky
+            reducer = reduce_argument if chunk.scope is None and not self._is_loky else reduce_for_loky
             series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reducer)
         return series.pickler
 

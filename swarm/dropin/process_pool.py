@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, RUN, TERMINATE
-from types import SimpleNamespace
+from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
 from swarm.dropin.core import Core
@@ -35,7 +35,6 @@ __all__: list[str] = []
 #: ``imap`` reads this many tasks ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
 _STANDARD_ARGUMENTS: Final = ("processes", "initializer", "initargs", "maxtasksperchild", "context")
-_standard: Any = multiprocessing.pool
 
 #: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
 _Task = tuple[int, int, Callable[..., Any], Any, Any]
@@ -63,12 +62,15 @@ class Pool(multiprocessing.pool.Pool):
     """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
 
     _state = TERMINATE
+    #: The module of the pool that is replaced. See also ``Processes.dill_pickler``.
+    _module: Any = multiprocessing.pool
+    _pickler: Any = None
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Any:
         """Create a standard pool in a process that runs calls, so that it stays on that machine."""
         if not is_child():
             return object.__new__(cls)
-        pool = object.__new__(_standard.Pool)
+        pool = object.__new__(cls._module.Pool)
         pool.__init__(*args, **{name: value for name, value in kwargs.items() if name in _STANDARD_ARGUMENTS})
         return pool
 
@@ -90,10 +92,11 @@ class Pool(multiprocessing.pool.Pool):
         self._processes: Final = processes or getattr(os, "process_cpu_count", os.cpu_count)() or 1
         self._arguments: Final = Processes(
             max_workers=processes and int(processes),
-            context=context or multiprocessing.get_context(),
+            context=context or self._module.get_context(),
             initializer=initializer,
             initargs=tuple(initargs or ()),
             max_calls_per_child=maxtasksperchild,
+            dill_pickler=self._pickler,
         )
         self._cache: Final[dict[int, Any]] = {}
         self._taskqueue: Final = SimpleNamespace(put=functools.partial(Pool._put, weakref.proxy(self)))
@@ -149,11 +152,11 @@ class Pool(multiprocessing.pool.Pool):
 
     def map(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
         """Return ``[func(item) for item in iterable]``."""
-        return self._map(func, iterable, _standard.mapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
+        return self._map(func, iterable, self._module.mapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
 
     def starmap(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
         """Return ``[func(*args) for args in iterable]``."""
-        return self._map(func, iterable, _standard.starmapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
+        return self._map(func, iterable, self._module.starmapstar, chunksize, may_wait=True).get()  # type: ignore[no-any-return]
 
     def _map_async(self, func: Any, iterable: Any, mapper: Any, chunksize: int | None = None, *callbacks: Any) -> Any:
         return self._map(func, iterable, mapper, chunksize, *callbacks, may_wait=False)
@@ -195,7 +198,7 @@ class Pool(multiprocessing.pool.Pool):
             if self._state == TERMINATE:
                 return
             length += 1
-            series.has_chunksize = task[2] is _standard.mapstar
+            series.has_chunksize = task[2] is self._module.mapstar
             try:
                 self._submit(task, series)
             except Exception as exc:  # noqa: BLE001 -- the iterator raises it
@@ -208,14 +211,18 @@ class Pool(multiprocessing.pool.Pool):
 
     def _submit(self, task: _Task, series: Series | None) -> None:
         key, index, function, args, kwargs = task
+        if (starred := _unwrap_pathos(function)) is not None:
+            function, args = starred, args[0]
         finish = functools.partial(self._finish, key, index)
         self._count(1)
         try:
-            if function is _standard._helper_reraises_exception:  # the input's iterator has failed
+            if function is self._module._helper_reraises_exception:  # the input's iterator has failed
                 finish(False, args[0])
-            elif function is _standard.mapstar or function is _standard.starmapstar:
+            elif function is self._module.mapstar or function is self._module.starmapstar:
                 mapped, items = args[0]
-                chunk = Chunk(items, mapped, is_starred=function is _standard.starmapstar)
+                chunk = Chunk(items, mapped, is_starred=function is self._module.starmapstar)
+                if not chunk.is_starred and (starred := _unwrap_pathos(mapped)) is not None:
+                    chunk = Chunk(items, starred, is_starred=True)
                 self._core.submit(chunk, ChunkReceiver(len(items), finish), series)
             elif not self._core.shortcut.submit((function, args, kwargs), finish):
                 self._core.submit(
@@ -231,7 +238,7 @@ class Pool(multiprocessing.pool.Pool):
             error.__cause__ = value
             value = error
         if not is_success and isinstance(value.__cause__, _RemoteTraceback):
-            object.__setattr__(value, "__cause__", _standard.RemoteTraceback(value.__cause__.tb))  # it may be frozen
+            object.__setattr__(value, "__cause__", self._module.RemoteTraceback(value.__cause__.tb))  # it may be frozen
         try:
             with self._delivering:
                 if self._state != TERMINATE and key in self._cache:
@@ -239,7 +246,7 @@ class Pool(multiprocessing.pool.Pool):
         except BaseException:  # noqa: BLE001 -- the other calls of its group must still finish
             POOL_LOG.exception("A callback of the pool failed.")
             result = self._cache.pop(key, None)
-            if isinstance(result, _standard.ApplyResult):  # it has its value, but is ready only after its callback
+            if isinstance(result, self._module.ApplyResult):  # it has its value, but is ready only after its callback
                 result._event.set()
         finally:
             self._count(-1)
@@ -257,3 +264,10 @@ class Pool(multiprocessing.pool.Pool):
             self._unfinished += change
             if change < 0 and (not self._unfinished or self._unfinished >= _MAX_UNFINISHED - 1):
                 self._changed.notify_all()
+
+
+def _unwrap_pathos(function: Any) -> Any:
+    """Return the function within a wrapper with which pathos unpacks arguments, or None. Messages should name that."""
+    if type(function) is not FunctionType or function.__module__ != "pathos.helpers.mp_helper":
+        return None
+    return function.__closure__[0].cell_contents if function.__closure__ else None

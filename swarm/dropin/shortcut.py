@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable
-from multiprocessing.reduction import ForkingPickler
 from typing import Any, Final
 
 from swarm.dropin.guest.own import Chunk, Invocation, Reply
@@ -56,7 +55,7 @@ class Shortcut:
         if invocation[0] is not self._function or (self._pending >= self._max_pending and not self._wait()):
             return False
         try:
-            data = bytes(ForkingPickler.dumps(Chunk([invocation])))
+            data = self._own.pickle_chunk(Chunk([invocation]))
         except Exception:  # noqa: BLE001 -- the usual way reports it
             return False
         if not self._scheduler.begin_bypass():

@@ -18,13 +18,19 @@ BROKER: Final[list[Callable[[], Any]]] = []
 
 @attrs.frozen(kw_only=True)
 class Processes:
-    """The arguments that a pool shares with ``ProcessPoolExecutor``."""
+    """The arguments that a pool shares with ``ProcessPoolExecutor``.
+
+    Attributes:
+        dill_pickler: The pickler of ``multiprocess``, if the pool is that library's. It copies the main module's
+            functions and classes, where the standard one names them.
+    """
 
     max_workers: int | None
     context: BaseContext | None
     initializer: Callable[..., object] | None
     initargs: Sequence[Any]
     max_calls_per_child: int | None = None
+    dill_pickler: Any = None
 
 
 def close_in_process(pid: int, close: Callable[[], None]) -> None:

@@ -94,8 +94,8 @@ def open_scope(scope: Any) -> Any:
 
 def add_backend_name() -> None:
     """Let a nested ``Parallel`` name the backend ``swarm``. It stays on this machine."""
-    backends = sys.modules["joblib.parallel"].BACKENDS
-    backends.setdefault("swarm", backends.get("loky"))
+    if parallel := sys.modules.get("joblib.parallel"):
+        parallel.BACKENDS.setdefault("swarm", parallel.BACKENDS.get("loky"))
 
 
 class _LimitedFile:

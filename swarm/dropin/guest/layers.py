@@ -33,7 +33,8 @@ PROCESS: Final = SimpleNamespace(has_run=False)
 
 def is_child() -> bool:
     """Return whether this process runs calls. Its own pools are then standard ones."""
-    return bool(PROCESS.has_run) or multiprocessing.parent_process() is not None
+    modules = (multiprocessing, sys.modules.get("multiprocess.process"))
+    return bool(PROCESS.has_run) or any(module and module.parent_process() for module in modules)
 
 
 class LayerReader:

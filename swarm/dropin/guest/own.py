@@ -119,23 +119,30 @@ Reply = tuple[list[Any], float, bool]
 
 
 class Setup(NamedTuple):
-    """What the processes of a pool have in common. ``is_pool`` says that it replaces ``multiprocessing.Pool``."""
+    """What the processes of a pool have in common.
+
+    Attributes:
+        is_pool: It replaces ``multiprocessing.Pool``.
+        dill_pickler: See ``Processes``.
+    """
 
     initializer: Callable[..., object] | None
     initargs: Sequence[Any]
     max_tasks: int | None
     witness: WitnessArguments
     is_pool: bool
+    dill_pickler: Any = None
 
 
-class _Values:
-    """Values that have been pickled already. They arrive as a list."""
+class _Pickle:
+    """A value that has been pickled already. It arrives as that value."""
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes, loads: Callable[[bytes], object] = pickle.loads) -> None:
         self.data: Final = data
+        self.loads: Final = loads
 
     def __reduce__(self) -> tuple[object, ...]:
-        return pickle.loads, (self.data,)
+        return self.loads, (self.data,)
 
 
 class _NamingPickler(pickle.Pickler):
@@ -165,7 +172,7 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
     multiprocessing.current_process()._config["daemon"] = False  # type: ignore[attr-defined]  # calls may have pools
     _process.link = link
     activity = cell.create_memoryview().cast("q")
-    pickle_values = functools.partial(_pickle_values, is_pool=setup.is_pool)
+    pickle_values = functools.partial(_pickle_values, setup=setup)
     count = 0
     with contextlib.suppress(EOFError, ConnectionError, KeyboardInterrupt):
         if not _wait_until_needed(link):
@@ -204,6 +211,13 @@ def run_in_pool(task: Task) -> object:
         return _add_traceback(exc)
 
 
+def pickle_as_standard(value: object, dill_pickler: Any) -> bytes:
+    """Pickle a value as the pool that is replaced would. ``pickle.loads`` can load the result."""
+    if dill_pickler is None:
+        return bytes(ForkingPickler.dumps(value))
+    return pickle.dumps(_Pickle(bytes(dill_pickler.dumps(value)), dill_pickler.loads), pickle.HIGHEST_PROTOCOL)
+
+
 def _wait_until_needed(link: Connection) -> bool:
     while True:
         with contextlib.suppress(KeyboardInterrupt):  # the program may catch it, and need this process later
@@ -235,7 +249,7 @@ def _answer(message: bytes, pickle_values: Callable[[Any], bytes]) -> bytes:
         if data is None and _PLAIN.issuperset(map(type, values)):
             answer = pickle.dumps((values, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
         else:
-            pickled = _Values(data or pickle_values(values))
+            pickled = _Pickle(data or pickle_values(values))
             answer = pickle.dumps((pickled, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
     except BaseException as exc:  # noqa: BLE001 -- as in ProcessPoolExecutor
         try:
@@ -334,16 +348,16 @@ def _load_layers(task: Task) -> None:
             reader.load_layer(layer)
 
 
-def _pickle_values(values: object, *, is_pool: bool) -> bytes:
+def _pickle_values(values: object, *, setup: Setup) -> bytes:
     """Pickle values as the standard pools do, or else as a worker would, which also accepts lambdas."""
     if type(values) is list and _PLAIN.issuperset(map(type, values)):
         return pickle.dumps(values, pickle.HIGHEST_PROTOCOL)
     try:
-        return bytes(ForkingPickler.dumps(values))
+        return pickle_as_standard(values, setup.dill_pickler)
     except Exception as exc:
         with contextlib.suppress(Exception):
             return dumps(values)
-        if is_pool:
+        if setup.is_pool:
             raise multiprocessing.pool.MaybeEncodingError(exc, values) from None  # type: ignore[attr-defined]
         raise
 

@@ -100,11 +100,17 @@ class Receiver:
 
 
 class FutureReceiver(Receiver):
-    """The receiver of one call that has a future. ``on_cancelled`` is called if that is cancelled."""
+    """The receiver of one call that has a future.
 
-    def __init__(self, on_cancelled: Callable[[], None]) -> None:
+    Args:
+        on_cancelled: Called if that is cancelled.
+        on_outcome: Called before the program can see the outcome.
+    """
+
+    def __init__(self, on_cancelled: Callable[[], None], on_outcome: Callable[[], None] | None = None) -> None:
         self.future: Final[CallFuture[Any]] = CallFuture()
-        super().__init__(functools.partial(finish_future, self.future))
+        finish = functools.partial(finish_future, self.future)
+        super().__init__(finish if on_outcome is None else functools.partial(_announce, on_outcome, finish))
         self.future.add_done_callback(functools.partial(_report_cancellation, on_cancelled))
 
     def wants(self, _index: int) -> bool:
@@ -222,6 +228,11 @@ def finish_future(future: CallFuture[Any], _index: int, is_success: bool, value:
         succeed(future, value)
     else:
         fail(future, value)
+
+
+def _announce(on_outcome: Callable[[], None], finish: Callable[..., None], *outcome: object) -> None:
+    on_outcome()
+    finish(*outcome)
 
 
 def _report_cancellation(on_cancelled: Callable[[], None], future: Future[Any]) -> None:

@@ -97,6 +97,8 @@ class Imitation:
                 self._check_effects()
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse("inspect.getsource(), but workers lack the source of the main module")
+        if "current_process" in self._state.names and self._pool.processes.dill_pickler is not None:
+            self._refuse("multiprocess.current_process(), which is the same in all processes of workers")
         if "_identity" in self._state.names and "current_process" in self._state.names:
             add_caveat("the numbers in current_process()._identity are random on workers, and do not start at 1.")
 

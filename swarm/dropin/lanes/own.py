@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.bindings import search_libraries
-from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task
+from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task, pickle_as_standard
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome
 from swarm.dropin.lanes.calls import Call, index_parts
 from swarm.dropin.lanes.counts import OWN_WORK
@@ -110,6 +110,10 @@ class OwnLane(Lane):
             return False
         return not program.state.has_new_definitions(self._inherited)
 
+    def pickle_chunk(self, chunk: Chunk) -> bytes:
+        """Pickle calls that are not prepared."""
+        return pickle_as_standard(chunk, self._arguments.dill_pickler)
+
     def accepts(self, _call: Call) -> bool:
         return True
 
@@ -153,7 +157,12 @@ class OwnLane(Lane):
         if self._processes is None:
             given = self._arguments
             setup = Setup(
-                given.initializer, given.initargs, given.max_calls_per_child, self._recorder.witness, self._is_pool
+                given.initializer,
+                given.initargs,
+                given.max_calls_per_child,
+                self._recorder.witness,
+                self._is_pool,
+                given.dill_pickler,
             )
             if self._inherited is None:  # a layer has the initializer, and a fork server might import the main module
                 context = multiprocessing.get_context("spawn")

@@ -13,7 +13,7 @@ import multiprocessing.pool
 import os
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, Final, cast
@@ -25,17 +25,20 @@ from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.lanes.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
-from swarm.dropin.loading import load
+from swarm.dropin.launcher.unreached import STARTS, watch_kernels, watch_processes, watch_starts
+from swarm.dropin.loading import Reference, load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
+from swarm.errors import ConfigurationError
 from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
 
 __all__: list[str] = []
 
 _STDERR: Final = 2
+_NO_POOL: Final = "Nothing ran on workers, because the program used no pool of processes."
 #: The proxy for the broker, once something has needed that.
 _brokers: Final[list[Any]] = []
 
@@ -60,7 +63,17 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     BROKER.append(functools.partial(_open_broker, launch["address"]))
     _replace_class(concurrent.futures.ProcessPoolExecutor, ProcessPoolExecutor)
     _replace_class(multiprocessing.pool.Pool, Pool)
-    sys.meta_path.insert(0, _JoblibFinder())
+    replace_loky = Reference("swarm.dropin.other_pools", "replace_loky")
+    adapters: dict[str, Callable[[ModuleType], None]] = {
+        "joblib": _replace_joblib,
+        "joblib.externals.loky.process_executor": replace_loky,
+        "jupyter_client.launcher": watch_kernels,
+        "loky.process_executor": replace_loky,
+        "multiprocess.pool": Reference("swarm.dropin.other_pools", "replace_multiprocess"),
+        "multiprocess.process": watch_processes,
+    }
+    sys.meta_path.insert(0, _LibraryFinder(adapters))
+    watch_starts()
     _follow_restarts(launch, variables)
     _detach_logger(POOL_LOG)
     has_file = sys.argv[0] not in ("-c", "-", "")
@@ -87,7 +100,7 @@ def _finish(started_at: float, *, has_file: bool) -> None:
         return
     summary = None
     if not (POOLS.count or has_broker):
-        summary = "Nothing ran on workers, because the program used no pool of processes."
+        summary = None if STARTS.is_explained else _NO_POOL
     elif os.isatty(_STDERR) and os.environ.get("TERM") != "dumb":
         summary = describe_run(OWN_WORK, WORK, totals, POOLS, elapsed_s, is_resumed=DEFAULTS["resume"])
         summary = "\n".join(filter(None, [summary, *(hub.describe_losses() for hub in HUBS.values())])) or None
@@ -102,6 +115,7 @@ def _replace_class(standard: Any, replacement: type) -> None:
     def create(kind: type, *_args: object, **_kwargs: object) -> object:
         if is_child() or issubclass(kind, replacement | multiprocessing.pool.ThreadPool):
             return object.__new__(kind)
+        STARTS.is_decided = True
         if kind.__module__ == "joblib.pool":  # see ForkingBackend
             POOLS.count += 1
         elif kind is not standard:
@@ -120,7 +134,9 @@ def _follow_restarts(launch: Mapping[str, Any], variables: Mapping[str, str]) ->
     startup = variables["PYTHONPATH"].partition(os.pathsep)[0]
 
     def is_restart(path: Any) -> bool:
-        return os.getpid() == pid and not isinstance(path, int) and os.path.realpath(os.fsdecode(path)) in programs
+        if os.getpid() != pid or isinstance(path, int):
+            return False
+        return os.path.realpath(os.fsdecode(path)) in programs or _is_jupyter_subcommand(os.fsdecode(path))
 
     @functools.wraps(execve, assigned=("__name__", "__qualname__", "__doc__"))
     def replace_with_variables(path: Any, argv: Any, env: Any) -> Any:
@@ -139,6 +155,16 @@ def _follow_restarts(launch: Mapping[str, Any], variables: Mapping[str, str]) ->
     vars(os).update(execv=replace, execve=replace_with_variables)
 
 
+def _is_jupyter_subcommand(path: str) -> bool:
+    """Return whether the command ``jupyter`` is replacing itself with a script for the same interpreter."""
+    if "jupyter_core.command" not in sys.modules:
+        return False
+    with contextlib.suppress(ConfigurationError, OSError):
+        command = load("swarm.dropin.launcher.commands").read_command(path)
+        return not command.flags and os.path.samefile(command.python, sys.executable)
+    return False
+
+
 def _detach_logger(logger: logging.Logger) -> None:
     """Print a logger's warnings, whatever the program does with its own logs."""
     del logger.manager.loggerDict[logger.name]
@@ -148,22 +174,29 @@ def _detach_logger(logger: logging.Logger) -> None:
     logger.addHandler(LineHandler())
 
 
-class _JoblibFinder:
-    """An import hook that replaces joblib's backends for processes."""
+def _replace_joblib(joblib: ModuleType) -> None:
+    from swarm.dropin.joblib_backend import ForkingBackend, SwarmBackend  # it needs the program's joblib
+
+    for replaced in ("loky", "swarm"):
+        joblib.register_parallel_backend(replaced, SwarmBackend)
+    joblib.register_parallel_backend("multiprocessing", ForkingBackend)
+
+
+class _LibraryFinder:
+    """An import hook that adapts some modules as soon as they have run."""
+
+    def __init__(self, adapters: Mapping[str, Callable[[ModuleType], None]]) -> None:
+        self._adapters: Final = adapters
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, _target: object = None) -> ModuleSpec | None:
-        spec: Any = PathFinder.find_spec(name, path) if name == "joblib" else None
+        spec: Any = PathFinder.find_spec(name, path) if name in self._adapters else None
         if spec is None or spec.loader is None:
             return None
         run_module = spec.loader.exec_module
 
-        def run_and_replace(joblib: ModuleType) -> None:
-            run_module(joblib)
-            from swarm.dropin.joblib_backend import ForkingBackend, SwarmBackend  # it needs the program's joblib
+        def run_and_adapt(module: ModuleType) -> None:
+            run_module(module)
+            self._adapters[name](module)
 
-            for replaced in ("loky", "swarm"):
-                joblib.register_parallel_backend(replaced, SwarmBackend)
-            joblib.register_parallel_backend("multiprocessing", ForkingBackend)
-
-        spec.loader.exec_module = run_and_replace
+        spec.loader.exec_module = run_and_adapt
         return cast(ModuleSpec, spec)

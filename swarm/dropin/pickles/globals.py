@@ -44,6 +44,7 @@ class Globals:
 
     Args:
         has_options: See ``State``.
+        copies_definitions: See ``State``.
         initializer: The pool's initializer and its arguments, if it has one.
 
     Attributes:
@@ -58,9 +59,11 @@ class Globals:
         script: The main module, if the own lane's processes import it again.
     """
 
-    def __init__(self, *, has_options: bool, initializer: tuple[object, object] | None = None) -> None:
+    def __init__(
+        self, *, has_options: bool, initializer: tuple[object, object] | None = None, copies_definitions: bool = False
+    ) -> None:
         self.number: Final = next(_numbers)
-        self.state: Final = State(has_options=has_options)
+        self.state: Final = State(has_options=has_options, copies_definitions=copies_definitions)
         self.lock: Final = threading.RLock()
         self.environment: Final = dict(os.environ)
         self.settings: Final = read_settings({})

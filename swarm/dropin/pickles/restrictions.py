@@ -12,7 +12,7 @@ __all__: list[str] = []
 
 SHARED_MEMORY: Final = "shared memory"
 #: What the objects of each module are.
-_SHARED: Final = {
+_SHARED: Final[dict[str, str]] = {
     "joblib._store_backends": "a joblib.Memory cache",
     "multiprocessing.connection": "a pipe",
     "multiprocessing.heap": SHARED_MEMORY,
@@ -22,6 +22,7 @@ _SHARED: Final = {
     "multiprocessing.sharedctypes": SHARED_MEMORY,
     "multiprocessing.synchronize": "a lock",
 }
+_SHARED.update({name.replace("multiprocessing.", "multiprocess."): kind for name, kind in _SHARED.items()})
 
 
 class NeedsThisMachine(Exception):

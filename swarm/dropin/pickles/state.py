@@ -92,6 +92,7 @@ class State:
         check: Gets each pickle with a description, and raises an exception if it must not be sent.
         has_options: Processes also get the options of libraries.
         origin: An earlier state, whose bindings this one gets instead of the present ones. See ``follow``.
+        copies_definitions: Calls have copies of the main module's functions and classes, as they are at that time.
 
     Attributes:
         modules: The modules that a process needs for the pickles so far.
@@ -114,6 +115,7 @@ class State:
         *,
         has_options: bool = True,
         origin: State | None = None,
+        copies_definitions: bool = False,
     ) -> None:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
@@ -130,6 +132,7 @@ class State:
         self._check: Final = check or (lambda _data, _subject: None)
         self._is_checked: Final = check is not None
         self._origin: Final = origin
+        self._copies_definitions: Final = copies_definitions
         self._namespaces: dict[str, dict[str, Any]]
         self._all_options: dict[str, Any]
         if origin is None:
@@ -159,7 +162,8 @@ class State:
 
     def pickle_part(self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None) -> Pickled:
         """Pickle a function or arguments, and note the globals that they use."""
-        return Pickled(value, earlier, self._namespaces[MAIN], self._inspect, reduce_argument)
+        known = {} if self._copies_definitions else self._namespaces[MAIN]
+        return Pickled(value, earlier, known, self._inspect, reduce_argument)
 
     def add_called(self, function: Any) -> None:
         while type(function) is functools.partial:

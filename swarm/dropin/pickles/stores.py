@@ -17,7 +17,20 @@ Place = tuple[str, tuple[str, ...]]
 #: The number of functions through which a call is followed.
 _MAX_DEPTH: Final = 4
 #: What these modules store does not affect results.
-_IGNORED: Final = frozenset({"concurrent", "joblib", "logging", "multiprocessing", "swarm", "threading", "tqdm"})
+_IGNORED: Final = frozenset(
+    {
+        "concurrent",
+        "joblib",
+        "logging",
+        "loky",
+        "multiprocess",
+        "multiprocessing",
+        "pathos",
+        "swarm",
+        "threading",
+        "tqdm",
+    }
+)
 
 
 class Store(NamedTuple):

@@ -20,9 +20,11 @@ LATE_MODULES = (
     "swarm.dropin.guest.runner",
     "swarm.dropin.lanes.sampler",
     "swarm.dropin.lanes.sending",
+    "swarm.dropin.launcher.commands",
     "swarm.dropin.launcher.dry_run",
     "swarm.dropin.launcher.proxy",
     "swarm.dropin.launcher.replacing",
+    "swarm.dropin.other_pools",
     "swarm.model",
     "swarm.pool.swarms",
 )
