@@ -6,11 +6,14 @@ costs some microseconds, so calls that are hardly longer are pickled together in
 
 from __future__ import annotations
 
+import dataclasses
+import enum
+import functools
 import inspect
 import itertools
 import pickle
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
@@ -40,6 +43,11 @@ MAX_HELD_BYTES: Final = 128_000_000
 _MAX_CONTEXTS: Final = 16
 #: The modules of random number generators, as pickles have them.
 _GENERATORS: Final = (b"\x8c\x06random", b"numpy.random")
+#: The packages whose objects calls take as plain input.
+_DATA_PACKAGES: Final = frozenset({"argparse", "builtins", "datetime", "numpy", "pandas", "pathlib", "scipy", "types"})
+#: Only this much of a shared argument is examined.
+_MAX_MEMBERS: Final = 50
+_MAX_DEPTH: Final = 2
 
 
 class Piece(NamedTuple):
@@ -186,6 +194,8 @@ class Preparer:
         function = unwrap_partial(chunk.function)
         if not (is_definition(function) or inspect.ismethoddescriptor(function) or type(function).__name__ == "ufunc"):
             return False
+        if not all(map(_is_data, _list_shared(chunk))):
+            return False
         try:
             with self.program.lock:
                 parts, data = self._get_pickler(chunk, series).dumps(*chunk.get_invocation(0))
@@ -268,6 +278,31 @@ class Preparer:
         dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
         self._contexts.clear()
+
+
+def _list_shared(chunk: Chunk) -> Iterator[object]:
+    """Yield the arguments that a ``partial`` has bound, and those that the first two calls have in common."""
+    function = chunk.function
+    while isinstance(function, functools.partial):
+        yield from (*function.args, *function.keywords.values())
+        function = function.func
+    first, second = (_list_members(item) or [item] for item in chunk.items[:2])
+    yield from (one for one, other in zip(first, second, strict=False) if one is other)
+
+
+def _list_members(value: object) -> list[object]:
+    if type(value) is dict:
+        return list(itertools.islice(value.values(), _MAX_MEMBERS))
+    return list(value[:_MAX_MEMBERS]) if isinstance(value, tuple | list) else []
+
+
+def _is_data(value: object, depth: int = 0) -> bool:
+    """Return whether a value only holds data. The methods of other objects may change them, as a counter's do."""
+    if members := _list_members(value):
+        return depth == _MAX_DEPTH or all(_is_data(member, depth + 1) for member in members)
+    package = type(value).__module__.partition(".")[0]
+    is_record = dataclasses.is_dataclass(value) or isinstance(value, enum.Enum)
+    return is_record or is_definition(value) or (package in _DATA_PACKAGES and not hasattr(type(value), "__next__"))
 
 
 def _wrap_as_loky(error: Exception) -> Exception:

@@ -181,6 +181,8 @@ class Watcher:
 
     def _warn_of_faults(self, faults: Iterable[Stall]) -> None:
         for fault in faults:
+            if fault.code == CALL_RETRIED and not self._reports_waits:  # it only explains a wait
+                continue
             subject = fault.hint if fault.code == CALL_RETRIED else fault.message
             if subject not in self._faults:
                 self._faults.add(subject)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import abc
 import builtins
+import dataclasses
 import dis
 import enum
 import functools
@@ -48,6 +49,8 @@ _DESCRIPTIONS: Final = re.compile(
 #: The modules that generate the methods of records, and the file names of the code that they compile.
 _GENERATORS: Final = re.compile(r"collections|dataclasses|functools|reprlib|attr\._make|namedtuple_\w+")
 _GENERATED_FILES: Final = re.compile(r"<string>|<attrs generated .*")
+#: These use ``getattr``, but only with the names that a class has declared.
+_RECORD_FUNCTIONS: Final = (dataclasses.asdict, dataclasses.astuple, dataclasses.fields, dataclasses.replace)
 #: The names with which the ordinary methods of a record would run code or reach files.
 _ACTIONS: Final = re.compile(
     r"_*(eval|exec|compile|getattr|attrgetter|methodcaller|\w*import\w*|resolve_name|\w*pickle|\w*load\w*|ctypes"
@@ -124,7 +127,7 @@ def _may_act(method: FunctionType) -> bool:
             if _ACTIONS.fullmatch(use.name):
                 return True
             called = function.__globals__.get(use.name) if use.operation == "LOAD_GLOBAL" else None
-            if type(called) is FunctionType and called not in functions:
+            if type(called) is FunctionType and called not in (*functions, *_RECORD_FUNCTIONS):
                 functions.append(called)
     return False
 
@@ -195,7 +198,9 @@ class _Inspection:
                 used.append(function.__globals__.get(name, vars(builtins).get(name)))
             elif not operation.endswith(("_ATTR", "_METHOD")):
                 return False
-            elif is_on_self and (members := _list_members(owner, name)):  # it may be an ordinary method of a record
+            elif (
+                is_on_self and name != "__dict__" and (members := _list_members(owner, name))
+            ):  # it may be an ordinary method of a record
                 used += members
             elif name not in _COMMON_NAMES and name not in _list_attributes(owner):
                 return False

@@ -39,6 +39,9 @@ class Circle:
     def area(self):
         return math.pi * self.radius**2
 
+    def describe(self, template):
+        return template.format(**dataclasses.asdict(self))
+
 
 @attrs.define
 class Label:
@@ -61,6 +64,9 @@ class Score:
 
     def __float__(self):
         return float(self.value)
+
+    def __repr__(self):
+        return ",".join(f"{name}={value}" for name, value in self.__dict__.items())
 
 
 @pytest.mark.parametrize("value", [Span(1), Circle(2.0), Label("a"), Score(3)], ids=lambda value: type(value).__name__)
