@@ -40,9 +40,9 @@ class Index:
         self.environment = {"UV_DEFAULT_INDEX": directory.as_uri()}
         directory.mkdir()
 
-    def add(self, name, version, source="", **options):
+    def add(self, name, version, source="", *, tag="py3-none-any", **options):
         """Publish a wheel, and return its hash."""
-        wheel = self.directory / name / f"{name}-{version}-py3-none-any.whl"
+        wheel = self.directory / name / f"{name}-{version}-{tag}.whl"
         wheel.parent.mkdir(exist_ok=True)
         with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED) as archive:
             for path, text in list_files(name, version, source, **options).items():
@@ -83,9 +83,12 @@ class Index:
 class IndexServer(http.server.ThreadingHTTPServer):
     """An index on loopback that counts what it sends. The wheels of ``slow*`` projects wait for ``gate``."""
 
-    def __init__(self, index):
+    def __init__(self, index, tls=None):
         super().__init__(("127.0.0.1", 0), lambda *arguments: _Handler(*arguments, directory=index.directory))
-        self.environment = {"UV_DEFAULT_INDEX": f"http://127.0.0.1:{self.server_port}"}
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'http' if tls is None else 'https'}://127.0.0.1:{self.server_port}"
+        self.environment = {"UV_DEFAULT_INDEX": self.url}
         self.sent_bytes = 0
         self.is_waiting = False
         self.gate = threading.Event()

@@ -144,7 +144,7 @@ def _read_request(connection: socket.socket) -> ReceivedRequest | None:
     return ReceivedRequest(target, headers, method, body)
 
 
-def certificate(directory: Path, *names: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def certificate(directory: Path, *names: str, is_ca: bool = True) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Create a self-signed certificate. Return a server context, and a client context that trusts only it."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
@@ -157,7 +157,7 @@ def certificate(directory: Path, *names: str) -> tuple[ssl.SSLContext, ssl.SSLCo
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - datetime.timedelta(days=1))
         .not_valid_after(now + datetime.timedelta(days=1))
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), critical=False)
         .sign(key, hashes.SHA256())
     )

@@ -16,7 +16,7 @@ from packaging.requirements import Requirement
 from swarm.code.indexes import Indexes, read_toml
 from swarm.code.releases import LINUX, Release, Wheel
 from swarm.errors import ConfigurationError
-from swarm.functions.distributions import OWN_DISTRIBUTION, normalize_name
+from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed, normalize_name
 
 __all__: list[str] = []
 
@@ -60,15 +60,12 @@ def read_declaration(file: Path, indexes: Indexes) -> Declaration:
 
 
 def parse_releases(document: Mapping[str, Any], file: Path) -> tuple[Release, ...]:
-    """Return the releases in a lock of PEP 751. Packages from directories and repositories are sent as files."""
+    """Return the releases in a lock of PEP 751. Packages from elsewhere are treated as if it lacked them."""
     releases = []
     for entry in document.get("packages", ()):
         name = normalize_name(entry.get("name", ""))
-        if name == OWN_DISTRIBUTION or "directory" in entry or "vcs" in entry:
-            continue
-        if "archive" in entry:
-            raise _build_source_error(name, file.name)
-        releases.append(_parse_release(entry, file.parent))
+        if name != OWN_DISTRIBUTION and entry.keys().isdisjoint(("archive", "directory", "vcs")):
+            releases.append(_parse_release(entry, file.parent))
     return tuple(releases)
 
 
@@ -92,9 +89,10 @@ def _read_script(file: Path, metadata: Mapping[str, Any]) -> Declaration:
         name = normalize_name(requirement.name)
         if name == OWN_DISTRIBUTION:
             continue
-        if requirement.url or name in elsewhere:
+        if not requirement.url and name not in elsewhere:
+            requirements.append(str(requirement))
+        elif name not in list_installed():  # otherwise, it is treated like any package that the code imports
             raise _build_source_error(name, file.name)
-        requirements.append(str(requirement))
     source = f"the metadata in {file.name}"
     return Declaration(source=source, requires_python=_get_python(metadata), requirements=tuple(requirements))
 
@@ -157,5 +155,5 @@ def _get_python(table: Mapping[str, Any]) -> str:
 def _build_source_error(name: str, source: str) -> ConfigurationError:
     return ConfigurationError(
         f"{source} takes {name} from a URL or a path, but workers install only from their own indexes",
-        hint="use a release; or remove it from the dependencies and install it here, so that its modules are sent",
+        hint="use a release; or install it here, so that its modules are sent",
     )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import contextlib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -19,8 +20,8 @@ from swarm.code.declarations import Declaration, read_declaration
 from swarm.code.indexes import Indexes, NoSolution
 from swarm.code.releases import Release, compare_release
 from swarm.code.resolution import Resolver
-from swarm.code.usage import list_loaded_extras, list_required
-from swarm.content.environment import PYTHONS
+from swarm.code.usage import list_linux_requirements, list_loaded_extras, list_required
+from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.net.interruption import ThreadGroup
@@ -53,7 +54,11 @@ class Dependencies:
 
     @property
     def names(self) -> frozenset[str]:
-        return frozenset(package.name for package in self.lock.packages) | {one.name for one in self.as_files}
+        return frozenset(release.name for release in self.list_for_linux()) | {one.name for one in self.as_files}
+
+    def list_for_linux(self) -> list[Release]:
+        """Return the releases that a worker with Linux and this program's version of Python installs."""
+        return [release for release in self.releases if release.applies(self.lock.groups)]
 
 
 #: The packages of a program whose workers use its own environment.
@@ -100,13 +105,11 @@ def _collect(
     used = list_required(optional) | required
     excluded = {name for name, one in used.items() if one.is_from_source or one.name != name}
     wanted = {name: one for name, one in used.items() if name not in excluded}
-    if declared.available:
-        releases = _extend_lock(declared, wanted, excluded, Resolver(indexes))
-    else:
-        releases = _resolve(declared, wanted, excluded, Resolver(indexes))
+    releases, lacking = _lock(declared, wanted, excluded, Resolver(indexes))
     chosen = {release.name: release for release in releases if release.applies(declared.groups)}
     unlocked = [wanted[name] for name in sorted(wanted.keys() & required.keys() - chosen.keys())]
     warnings = [*declared.warnings, *_check_unlocked(unlocked, declared), *_check_versions(chosen, wanted)]
+    warnings += [*_check_python(declared), *lacking]
     compared = _compare(chosen, wanted, indexes, {} if earlier is None else earlier.compared)
     return Dependencies(
         lock=Lock(tuple(map(Release.to_package, releases)), groups=declared.groups),
@@ -125,18 +128,58 @@ def _list_declared(declared: Declaration) -> list[Distribution]:
     return [one for one in list_installed().values() if one.name in names]
 
 
+def _lock(
+    declared: Declaration, wanted: Mapping[str, Distribution], excluded: Collection[str], resolver: Resolver
+) -> tuple[list[Release], list[str]]:
+    """Return the lock's releases, and a warning for each requirement of Linux that it cannot meet."""
+    find = _extend_lock if declared.available else _resolve
+    releases = _restrict(find(declared, wanted, excluded, resolver), declared)
+    warnings = []
+    for name, requirement in sorted(list_linux_requirements(sorted(wanted.values(), key=str)).items()):
+        present = {*excluded, *wanted, *(release.name for release in releases if release.applies(declared.groups))}
+        if name in present:
+            continue
+        added = _restrict(_resolve_alone(requirement, present, resolver), declared)
+        releases += added
+        if not any(release.name == name and release.applies() for release in added):
+            warnings.append(f"Workers will lack {name}, which is required on Linux, but has no suitable wheel.")
+    return releases, warnings
+
+
+def _restrict(releases: Iterable[Release], declared: Declaration) -> list[Release]:
+    return list(filter(None, (release.restrict(declared.groups) for release in releases)))
+
+
+def _resolve_alone(requirement: Requirement, excluded: Collection[str], resolver: Resolver) -> list[Release]:
+    with contextlib.suppress(NoSolution):
+        return resolver.resolve([str(requirement)], excluded, may_change=True)
+    return []
+
+
 def _extend_lock(
     declared: Declaration, wanted: Mapping[str, Distribution], excluded: Collection[str], resolver: Resolver
 ) -> list[Release]:
-    """Return the releases of a lock file, and those that the program uses beyond its defaults."""
-    locked = [release for release in declared.locked if release.name not in excluded]
+    """Return the releases of a lock file, and those that the program uses beyond its defaults.
+
+    A lock file may list only the wheels of one platform, as pip's does. The indexes then have those for Linux.
+    """
+
+    def is_usable(release: Release) -> bool:
+        if release.name not in wanted or not release.wheels or not release.applies(declared.groups):
+            return True
+        restricted = release.restrict(declared.groups)
+        return restricted is not None and restricted.applies(declared.groups)
+
+    locked = [release for release in declared.locked if release.name not in excluded and is_usable(release)]
     missing = wanted.keys() - {release.name for release in locked if release.applies(declared.groups)}
     releases = [release for release in locked if release.name not in missing]
     for release in declared.available:
         if release.name in missing and _is_same_version(release, wanted[release.name]):
-            releases.append(msgspec.structs.replace(release, marker=None))
-            missing.remove(release.name)
-    return [release for release in releases if release.has_wheel] + resolver.find_installed(missing)
+            unconditional = msgspec.structs.replace(release, marker=None)
+            if is_usable(unconditional):
+                releases.append(unconditional)
+                missing.remove(release.name)
+    return releases + resolver.find_installed(missing)
 
 
 def _resolve(
@@ -146,15 +189,17 @@ def _resolve(
     found = resolver.find_installed(wanted)
     names = sorted(release.name for release in found)
     excluded = {*excluded, *wanted}.difference(names)
-    if declared.requirements:  # a script may accept another version of a package that cannot be sent
-        excluded -= {name for name, one in wanted.items() if not one.is_pure}
+    requirements = [*declared.requirements, *names]
+    compiled = {name for name, one in wanted.items() if name in excluded and not one.is_pure}
+    if declared.requirements and compiled:  # a script may accept another version of a package without a wheel
+        with contextlib.suppress(NoSolution):
+            return resolver.resolve(requirements, excluded - compiled, may_change=True)
     try:
-        releases = resolver.resolve([*declared.requirements, *names], excluded, may_change=bool(declared.requirements))
+        return resolver.resolve(requirements, excluded, may_change=bool(declared.requirements))
     except NoSolution:
         if declared.requirements:
             raise
         return found  # pip and conda can install versions that conflict
-    return [release for release in releases if release.has_wheel]
 
 
 def _check_unlocked(distributions: Sequence[Distribution], declared: Declaration) -> Iterator[str]:
@@ -166,6 +211,11 @@ def _check_unlocked(distributions: Sequence[Distribution], declared: Declaration
             hint = "install a version that has one; or if calls do not need it, import it in the main block"
             raise ConfigurationError(f"workers cannot install {cause}", hint=hint)
         yield f"Workers will lack {cause}."
+
+
+def _check_python(declared: Declaration) -> Iterator[str]:
+    if declared.available and OWN_PYTHON not in _list_pythons(declared.requires_python):
+        yield f"{declared.source} is for Python {declared.requires_python}, but is installed for {OWN_PYTHON}."
 
 
 def _check_versions(releases: Mapping[str, Release], used: Mapping[str, Distribution]) -> Iterator[str]:

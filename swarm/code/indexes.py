@@ -8,13 +8,15 @@ import hashlib
 import json
 import os
 import re
+import ssl
 import subprocess
 import sys
 import tempfile
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 import uv
@@ -34,6 +36,9 @@ _INDEX_SETTINGS: Final = frozenset(
 _LOCATION_SETTINGS: Final = frozenset({"cache-dir", "extra-index-url", "find-links", "index-url", "url"})
 #: uv exits with 2 for other errors, such as those of the network.
 _NO_SOLUTION: Final = 1
+_SELF_SIGNED_HINT: Final = "uv refuses a server that presents a CA's own certificate; name it in pip's trusted-host"
+_TRUE: Final = ("1", "on", "t", "true", "y", "yes")
+_PROXY_VARIABLES: Final = ("ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY")
 
 
 class NoSolution(ConfigurationError):
@@ -45,37 +50,87 @@ class Indexes:
 
     Args:
         directory: The place where the search for a project's settings starts.
+
+    Attributes:
+        links: pip's ``find-links``. Workers rarely have them, so they are only a last resort.
     """
 
     def __init__(self, directory: Path) -> None:
         self._settings: Final = _read_uv_settings(directory)
-        _add_pip_indexes(self._settings)
+        self._pip: Final = _read_pip_options()
+        self.links: Final = _list_links(self._pip)
+        self._authorities: Final = _find_authorities(self._pip)
+        self._uses_authorities = False
+        self._is_offline = False
+        _add_pip_indexes(self._settings, self._pip)
 
     def list_urls(self) -> list[str]:
         """Return the URLs of the indexes, which may have passwords."""
         texts = [json.dumps(self._settings), *(value for name, value in os.environ.items() if name.startswith("UV_"))]
         return re.findall(r'https?://[^\s"]+', " ".join(texts))
 
-    def run(self, arguments: Sequence[str], *, purpose: str = "lock the code's dependencies") -> str:
+    def get_tls_context(self, url: str, trust: Callable[[Path | None], ssl.SSLContext]) -> ssl.SSLContext:
+        """Return a context that accepts a server if pip does. ``trust`` adds a file's authorities to the usual ones."""
+        hosts = [*self._settings.get("allow-insecure-host", ()), *os.environ.get("UV_INSECURE_HOST", "").split()]
+        parts = urlsplit(url)
+        if {parts.hostname, parts.netloc.rpartition("@")[2]} & {host.rpartition("://")[2] for host in hosts}:
+            return ssl._create_unverified_context()  # noqa: S323 -- the user has named this host
+        with contextlib.suppress(OSError):  # the file has no certificate
+            return trust(self._authorities)
+        return trust(None)
+
+    def run(
+        self, arguments: Sequence[str], *, purpose: str = "lock the code's dependencies", uses_links: bool = False
+    ) -> str:
         """Run uv, and return its output.
 
         Raises:
             ConfigurationError: It failed.
         """
-        variables = {name: value for name, value in os.environ.items() if name != "UV_NO_CONFIG"}
-        with tempfile.NamedTemporaryFile("w", suffix=".toml", encoding="utf-8") as file:  # URLs may have passwords
-            file.writelines(f"{name} = {_format_toml(value)}\n" for name, value in self._settings.items())
-            file.flush()
-            command = [uv.find_uv_bin(), *arguments, f"--config-file={file.name}", "--color=never"]
-            if arguments[0] != "python":  # that command would not print its list
-                command.append("--quiet")
-            done = subprocess.run(
-                command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", env=variables, check=False
-            )
+        done = self._run(arguments, uses_links=uses_links)
+        # These settings of pip replace uv's own instead of adding to them, so they apply only once those have failed.
+        if done.returncode and "invalid peer certificate" in done.stderr and self._authorities is not None:
+            self._uses_authorities = True
+            done = self._run(arguments, uses_links=uses_links)
+        if done.returncode not in (0, _NO_SOLUTION) and self._pip.get("no-index", "").lower() in _TRUE:
+            self._is_offline = True
+            done = self._run(arguments, uses_links=uses_links)
         if done.returncode:
             error = NoSolution if done.returncode == _NO_SOLUTION else ConfigurationError
-            raise error(f"uv cannot {purpose}:\n{done.stderr.strip()}")
+            hint = _SELF_SIGNED_HINT if "CaUsedAsEndEntity" in done.stderr else None
+            raise error(f"uv cannot {purpose}:\n{done.stderr.strip()}", hint=hint)
         return done.stdout
+
+    def _run(self, arguments: Sequence[str], *, uses_links: bool) -> subprocess.CompletedProcess[str]:
+        settings = dict(self._settings)
+        if uses_links or self._is_offline:
+            settings["find-links"] = [*settings.get("find-links", ()), *self.links]
+        if self._is_offline:
+            settings["no-index"] = True
+        with tempfile.TemporaryDirectory() as directory:
+            variables = self._list_variables(Path(directory))
+            file = Path(directory, "uv.toml")  # URLs may have passwords, so they are not arguments
+            file.write_text("".join(f"{name} = {_format_toml(value)}\n" for name, value in settings.items()), "utf-8")
+            command = [uv.find_uv_bin(), *arguments, f"--config-file={file}", "--color=never"]
+            if arguments[0] != "python":  # that command would not print its list
+                command.append("--quiet")
+            return subprocess.run(
+                command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", env=variables, check=False
+            )
+
+    def _list_variables(self, directory: Path) -> dict[str, str]:
+        """Return uv's environment variables, with the settings of pip that uv reads only from those."""
+        variables = {name: value for name, value in os.environ.items() if name != "UV_NO_CONFIG"}
+        if certificate := self._pip.get("client-cert"):
+            variables.setdefault("SSL_CLIENT_CERT", os.path.expanduser(certificate))
+        if (proxy := self._pip.get("proxy")) and not any(name.upper() in _PROXY_VARIABLES for name in variables):
+            variables["ALL_PROXY"] = proxy
+        if self._uses_authorities:
+            files = filter(None, (self._authorities, ssl.get_default_verify_paths().cafile))
+            bundle = directory / "authorities.pem"
+            bundle.write_bytes(b"\n".join(Path(file).read_bytes() for file in files))
+            variables["SSL_CERT_FILE"] = str(bundle)
+        return variables
 
     def remember(self, key: object, kind: type[T], compute: Callable[[], T], is_final: Callable[[T], bool] = bool) -> T:
         """Return an answer of these indexes from the cache, or compute it, and store it if it is final."""
@@ -158,9 +213,23 @@ def _resolve_paths(name: str, value: Any, directory: Path) -> Any:
     return value
 
 
-def _add_pip_indexes(settings: dict[str, Any]) -> None:
+def _find_authorities(options: Mapping[str, str]) -> Path | None:
+    """Return the file with the certificates that pip trusts, unless it has its default ones."""
+    names = (options.get("cert"), os.environ.get("REQUESTS_CA_BUNDLE"), os.environ.get("CURL_CA_BUNDLE"))
+    files = (os.path.expanduser(name) for name in names if name)
+    return next((Path(file) for file in files if os.path.isfile(file) and os.access(file, os.R_OK)), None)
+
+
+def _list_links(options: Mapping[str, str]) -> list[str]:
+    """Return pip's ``find-links``, without missing directories. pip ignores those, but uv does not."""
+    links = map(os.path.expanduser, options.get("find-links", "").split())
+    return [link if "://" in link else os.path.abspath(link) for link in links if "://" in link or os.path.exists(link)]
+
+
+def _add_pip_indexes(settings: dict[str, Any], options: Mapping[str, str]) -> None:
     """Add the indexes from which pip installs, which uv does not know."""
-    options = _read_pip_options()
+    if hosts := options.get("trusted-host", "").split():
+        settings.setdefault("allow-insecure-host", []).extend(hosts)
     urls = options.get("extra-index-url", "").split()
     has_default = (
         "index-url" in settings

@@ -7,6 +7,7 @@ import email
 import functools
 import http.client
 import io
+import platform
 import re
 import ssl
 import sys
@@ -21,10 +22,11 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 from packaging.markers import Marker
-from packaging.tags import Tag, parse_tag, sys_tags
+from packaging.tags import Tag, compatible_tags, cpython_tags, parse_tag, sys_tags
 
 from swarm.code.bundle import Package
 from swarm.code.indexes import Indexes
+from swarm.content.environment import OWN_PYTHON
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.functions.distributions import Distribution, count_overwritten
@@ -32,13 +34,16 @@ from swarm.functions.distributions import Distribution, count_overwritten
 __all__: list[str] = []
 
 #: The values of environment markers on a worker with a sandbox.
-LINUX: Final = {"sys_platform": "linux", "platform_system": "Linux"}
+LINUX: Final = {
+    "sys_platform": "linux",
+    "platform_system": "Linux",
+    "platform_machine": platform.machine() if sys.platform == "linux" else "x86_64",
+}
 #: Enough for the list of files and the metadata of most wheels.
 _TAIL_BYTES: Final = 256 * 1024
 _TIMEOUT_S: Final = 15.0
 #: Threads that read small files at the same time spend most of it competing for the GIL.
 _READING: Final = threading.Lock()
-_get_tls_context: Final = functools.cache(ssl.create_default_context)
 
 
 class Wheel(msgspec.Struct, frozen=True):
@@ -63,11 +68,19 @@ class Release(msgspec.Struct, frozen=True):
         """Return whether a worker with this program's version of Python installs it."""
         return not self.marker or Marker(self.marker).evaluate({**LINUX, "dependency_groups": set(groups)}, "lock_file")
 
-    @property
-    def has_wheel(self) -> bool:
-        """True if a worker with Linux, or with this machine's system, could install it."""
-        tags = (tag for wheel in self.wheels for tag in wheel.tags)
-        return any("linux" in tag.platform or tag in _list_own_tags() for tag in tags)
+    def restrict(self, groups: tuple[str, ...] = ()) -> Release | None:
+        """Return a copy whose marker excludes the workers for which it has no wheel, or None if that is all of them.
+
+        A worker without a sandbox may have this machine's system, and one of ``Pool`` another version of Python.
+        """
+        tags = {tag for wheel in self.wheels for tag in wheel.tags}
+        builds = {(tag.interpreter, tag.abi) for tag in tags if tag.platform == "any" or "linux" in tag.platform}
+        if builds and not (self.applies(groups) and builds.isdisjoint(_list_worker_builds())):
+            return self
+        if tags.isdisjoint(_list_own_tags()):
+            return None
+        condition = "sys_platform != 'linux'"
+        return msgspec.structs.replace(self, marker=f"({self.marker}) and {condition}" if self.marker else condition)
 
     def to_package(self) -> Package:
         hashes = sorted({wheel.sha256 for wheel in self.wheels})
@@ -129,6 +142,15 @@ def _list_own_tags() -> frozenset[Tag]:
     return frozenset(sys_tags())
 
 
+@functools.cache
+def _list_worker_builds() -> frozenset[tuple[str, str]]:
+    """Return the interpreters and ABIs of the wheels that work with a worker's build of this version of Python."""
+    version = sys.version_info[:2]
+    interpreter = f"cp{OWN_PYTHON.replace('.', '')}"
+    tags = (*cpython_tags(version, [interpreter], ["any"]), *compatible_tags(version, interpreter, ["any"]))
+    return frozenset((tag.interpreter, tag.abi) for tag in tags)
+
+
 def _describe(metadata: str, checksums: dict[str, int]) -> _Contents:
     modules = {path: checksum for path, checksum in checksums.items() if checksum}  # empty files prove nothing
     return _Contents(str(email.message_from_string(metadata).get("Summary", "")).strip(), modules)
@@ -157,11 +179,19 @@ def _read_wheel(wheel: Wheel, indexes: Indexes) -> _Contents:
     """Read the end of a wheel. If its index needs a login or serves no ranges, have uv download all of it."""
     with contextlib.suppress(http.client.HTTPException, OSError, ValueError, zipfile.BadZipFile):
         if wheel.url.startswith("http"):
-            return _read_archive(zipfile.ZipFile(_RemoteFile(wheel.url)))
+            return _read_archive(zipfile.ZipFile(_RemoteFile(wheel.url, indexes.get_tls_context(wheel.url, _trust))))
     with tempfile.TemporaryDirectory() as target:
         options = ("--no-deps", "--no-build", f"--python={sys.executable}", f"--target={target}")
         indexes.run(["pip", "install", wheel.url, *options])
         return _read_installed(Distribution("", "", next(Path(target).glob("*.dist-info"))))
+
+
+@functools.cache
+def _trust(authorities: Path | None) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    if authorities is not None:
+        context.load_verify_locations(authorities)
+    return context
 
 
 def _read_archive(archive: zipfile.ZipFile) -> _Contents:
@@ -179,8 +209,9 @@ def _read_archive(archive: zipfile.ZipFile) -> _Contents:
 class _RemoteFile(io.RawIOBase):
     """A file that is read with HTTP range requests."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, context: ssl.SSLContext) -> None:
         self._url = url
+        self._context = context
         self._size_bytes = 0
         self._fetch(0, 1)
         self._position = 0
@@ -201,7 +232,7 @@ class _RemoteFile(io.RawIOBase):
     def _fetch(self, start: int, end: int) -> bytes:
         """Return a range, and learn the file's size."""
         request = urllib.request.Request(self._url, headers={"Range": f"bytes={start}-{end - 1}"})  # noqa: S310 -- HTTP
-        with urllib.request.urlopen(request, timeout=_TIMEOUT_S, context=_get_tls_context()) as response:  # noqa: S310
+        with urllib.request.urlopen(request, timeout=_TIMEOUT_S, context=self._context) as response:  # noqa: S310
             if response.status != http.HTTPStatus.PARTIAL_CONTENT:
                 raise OSError("the index serves no ranges")
             self._size_bytes = int(response.headers.get("Content-Range", "").rpartition("/")[2])

@@ -15,7 +15,7 @@ from swarm.code.declarations import parse_releases
 from swarm.code.indexes import Indexes, NoSolution, read_toml
 from swarm.code.releases import Release
 from swarm.content.environment import OWN_PYTHON, PYTHONS
-from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
+from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
 
 __all__: list[str] = []
 
@@ -36,9 +36,14 @@ class Resolver:
         releases = self._indexes.remember([pins, OWN_PYTHON], list[Release], find_all, is_final=lambda _: True)
         for name in sorted(pins.keys() - {release.name for release in releases}):
             if not list_installed()[name].is_pure:  # it needs a wheel, which may have been published since
-                find_one = partial(self._find_pins, [pins[name]])
-                releases += self._indexes.remember([pins[name], OWN_PYTHON], list[Release], find_one)
+                releases += self._find_again(list_installed()[name], pins[name])
         return sorted(releases, key=lambda release: release.name)
+
+    def _find_again(self, distribution: Distribution, pin: str) -> list[Release]:
+        """Search for a compiled package. pip's links count too, unless its installed files would work on Linux."""
+        links = [] if re.search(r"(?m)^Tag: .*linux", distribution.read("WHEEL")) else self._indexes.links
+        find = partial(self._find_pins, [pin], uses_links=bool(links))
+        return self._indexes.remember([pin, OWN_PYTHON, *links], list[Release], find)
 
     def resolve(self, requirements: Sequence[str], excluded: Collection[str], *, may_change: bool) -> list[Release]:
         """Lock requirements and their dependencies, for all platforms and as many versions of Python as possible.
@@ -68,9 +73,10 @@ class Resolver:
 
         return self._indexes.remember([requirements, sorted(excluded), attempts], list[Release], try_attempts)
 
-    def _find_pins(self, pins: Sequence[str]) -> list[Release]:
+    def _find_pins(self, pins: Sequence[str], *, uses_links: bool = False) -> list[Release]:
         try:
-            return [release for release in self._compile(pins, (), (), OWN_PYTHON, "--no-deps") if release.has_wheel]
+            releases = self._compile(pins, (), (), OWN_PYTHON, "--no-deps", uses_links=uses_links)
+            return [release for release in releases if release.restrict()]
         except NoSolution:
             if len(pins) == 1:
                 return []
@@ -84,6 +90,7 @@ class Resolver:
         constraints: Sequence[str],
         python: str,
         *more: str,
+        uses_links: bool = False,
     ) -> list[Release]:
         if not requirements:
             return []
@@ -102,5 +109,5 @@ class Resolver:
             command = ["pip", "compile", f"{directory}/requirements.in", f"--output-file={output}", *more]
             command += [f"--constraints={directory}/constraints.txt", f"--excludes={directory}/excludes.txt"]
             command += ["--universal", "--no-build", f"--python={sys.executable}", f"--python-version={python}"]
-            self._indexes.run(command)
+            self._indexes.run(command, uses_links=uses_links)
             return list(parse_releases(read_toml(output), output))

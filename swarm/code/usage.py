@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import importlib.metadata
+import itertools
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
+from packaging.markers import Marker
 from packaging.requirements import InvalidRequirement, Requirement
 
 from swarm.code.releases import LINUX
@@ -46,6 +49,27 @@ def _list_required(names: tuple[str, ...], distributions: tuple[Distribution, ..
             for requirement in _list_requirements(found[name]):
                 if not requirement.marker or requirement.marker.evaluate({**LINUX, "extra": extra}):
                     pending += [(normalize_name(requirement.name), one) for one in ("", *requirement.extras)]
+    return found
+
+
+def list_linux_requirements(distributions: Collection[Distribution]) -> dict[str, Requirement]:
+    """Return what some distributions require on Linux, but not on this machine, by name."""
+    extras = collections.defaultdict(lambda: {""})
+    for distribution in distributions:
+        for requirement in _list_requirements(distribution):
+            if not requirement.marker or requirement.marker.evaluate({**LINUX, "extra": ""}):
+                extras[normalize_name(requirement.name)].update(requirement.extras)
+    found: dict[str, Requirement] = {}
+    for distribution in distributions:
+        for extra, requirement in itertools.product(
+            sorted(extras[distribution.name]), _list_requirements(distribution)
+        ):
+            marker = requirement.marker
+            if marker and marker.evaluate({**LINUX, "extra": extra}) and not marker.evaluate({"extra": extra}):
+                plain = Requirement(str(requirement))
+                if extra:  # it would be false in a lock
+                    plain.marker = Marker("sys_platform == 'linux'")
+                found.setdefault(normalize_name(requirement.name), plain)
     return found
 
 

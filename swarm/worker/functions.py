@@ -15,6 +15,7 @@ from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 from swarm.executors.registry import Executors, load_executors
+from swarm.formatting.sizes import format_bytes
 from swarm.functions.children import Children, open_children, remove_secrets
 from swarm.functions.executor import FunctionExecutor, LocalExecutor, build_executors
 from swarm.functions.messages import Privacy
@@ -22,6 +23,7 @@ from swarm.functions.watch import Limits
 from swarm.process.platform import choose_cpus, confine_to_cpus, count_cores, read_allocated_memory, read_memory_limit
 from swarm.protocol.signing import JoinLink
 from swarm.wire.enrolment import MAX_KINDS
+from swarm.worker.code.copies import compute_max_copy_bytes
 from swarm.worker.code.pythons import cache_runtime
 from swarm.worker.code.sandbox import GPU, NETWORK, RESERVED, Sandbox
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
@@ -65,6 +67,8 @@ async def open_executors(
                 children, sandbox, settings.code_senders, directory, environment, agent=settings.agent
             )
             say(_describe_consent(settings, sandbox))
+            if (max_bytes := compute_max_copy_bytes(sandbox, size)) is not None:
+                log.warning("no_overlay", max_shared=format_bytes(max_bytes))
         plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
         executors = load_executors({**functions, **general, **(extra or {})}, plugins=plugins)
         if functions:

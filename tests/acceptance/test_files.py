@@ -75,11 +75,20 @@ def test_a_worker_without_an_overlay_copies_the_files(caller, tmp_path):
     script = f'#!/bin/sh\ncase "$*" in *lowerdir*) exit 1;; esac\nexec {shutil.which("bwrap")} "$@"'
     write_files(tmp_path, {"bwrap": script})
     (tmp_path / "bwrap").chmod(0o755)
-    worker = caller.lab.start_worker("old", "--accept-code", "--label", "old", PATH=f"{tmp_path}:/usr/bin:/bin")
+    options = ("--accept-code", "--label", "old", "--max-memory", "400MB")
+    worker = caller.lab.start_worker("old", *options, PATH=f"{tmp_path}:/usr/bin:/bin")
     try:
         check_pipeline(caller, "--label", "old")
+        with (tmp_path / "large").open("wb") as file:
+            file.truncate(101_000_000)
+        program = ("--read", str(tmp_path / "large"), "-c", f"{POOL}print(pool.apply(abs, [-1]))")
+        kept = caller.run(SWARM, "python", *program)  # the other worker's disk is too small
     finally:
         worker.process.stop()
+    assert (kept.stdout, "because no worker has room" in kept.stderr) == ("1\n", True), kept.stderr
+    assert [event["max_shared"] for event in worker.process.events("no_overlay")] == ["100 MB"]
+    (declined,) = worker.process.events("shared_files_too_large")
+    assert "take 101 MB, but this worker has no overlay" in declined["reason"]
 
 
 def test_random_operations_survive_a_killed_worker(caller):
@@ -155,6 +164,17 @@ def test_a_dry_run_lists_code_and_files(caller):
         assert text in done.stdout, done.stderr
     assert len(list(caller.client.jobs())) == jobs
     assert not (caller.home / "results").exists()
+
+
+def test_a_dry_run_lists_the_packages_for_linux(caller, tmp_path):
+    lock = "".join(
+        f'[[packages]]\nname = "{name}"\nversion = "1.0"\nmarker = "sys_platform == \'{name}\'"\n'
+        f'wheels = [{{ path = "{name}-1.0-py3-none-any.whl", hashes = {{ sha256 = "{"0" * 64}" }} }}]\n'
+        for name in ("darwin", "linux")
+    )
+    write_files(tmp_path, {"main.py": "", "pylock.toml": f'requires-python = "<3"\n{lock}'})
+    done = caller.run(SWARM, "python", "--dry-run", str(tmp_path / "main.py"))
+    assert "which workers install:\n  linux 1.0\npylock.toml is for Python <3" in done.stdout, done.stderr
 
 
 def test_unusual_writes_arrive_or_are_named(caller):

@@ -53,11 +53,11 @@ def download(url: str, sha256: str | None, path: Path) -> None:
     parts = urlsplit(url)
     plain_url = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
     passwords = urllib.request.HTTPPasswordMgrWithPriorAuth()
-    if login := _find_login(parts, [url, *Indexes(Path.cwd()).list_urls()]):
+    indexes = Indexes(Path.cwd())
+    if login := _find_login(parts, [url, *indexes.list_urls()]):
         passwords.add_password(None, plain_url, *login, is_authenticated=True)
-    opener = urllib.request.build_opener(
-        urllib.request.HTTPBasicAuthHandler(passwords), urllib.request.HTTPSHandler(context=trust_certificates())
-    )
+    https = urllib.request.HTTPSHandler(context=indexes.get_tls_context(url, trust_certificates))
+    opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(passwords), https)
     try:
         with opener.open(plain_url, timeout=_TIMEOUT_S) as response, path.open("w+b") as file:
             shutil.copyfileobj(response, file)

@@ -19,6 +19,7 @@ from cachetools import TTLCache
 
 from swarm.api.results import Result
 from swarm.code.differences import Difference, find_differences, find_packages
+from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
 from swarm.dropin.lanes.returned_files import Obstacle
@@ -131,6 +132,8 @@ class Gaps:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
         if result.reason == Reason.SETUP_FAILED:  # the call has not started
             return Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
+        if result.reason == INPUT_TOO_LARGE:  # nor has this one, and the root has found no other worker for it
+            return Gap("room", f"no worker has room for it:\n{_describe(error)}")
         gap = _find_in_error(error)
         if gap is not None and self._is_private and not self.is_isolated(result):
             return gap._replace(remedy=f"{_REPETITION_NOTICE}\n{gap.remedy}", is_final=True)

@@ -60,9 +60,10 @@ def _describe(options: Options) -> Iterator[str]:
 def _describe_code(main: Module, project: Project) -> Iterator[str]:
     files = [f"{show_path(main.file)} (only functions and globals)", *sorted(map(show_path, project.files.values()))]
     yield _list("Code, as far as calls use it:", files)
-    if packages := project.dependencies.lock.packages:
+    if packages := project.dependencies.list_for_linux():
         yield _list("Packages, which workers install:", [f"{one.name} {one.version}" for one in packages])
     yield from project.warnings
+    yield from project.dependencies.warnings
 
 
 def _find_main() -> Module:

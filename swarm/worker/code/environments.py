@@ -2,6 +2,10 @@
 
 Nothing that a lock installs may run outside the sandbox. An environment's interpreter would run its ``.pth`` files, so
 that is never started here once it has packages.
+
+A program often needs further packages in a later call. The new environment then *extends* its requester's earlier ones:
+it gets the packages that those have as hard links, and only the others are downloaded and compiled. Any wheel can
+overwrite another's files, so such an environment is never used for another requester.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ from swarm.model import JobId
 from swarm.process.platform import count_cores
 from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
+from swarm.worker.code.installed import link_packages, move_into
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     IMPORT_RUNTIME,
@@ -50,6 +55,7 @@ from swarm.worker.code.pythons import (
     stamp_runtime,
 )
 from swarm.worker.inputs.cache import InputCache, Workspace
+from swarm.worker.inputs.trees import delete_tree
 from swarm.worker.preparations import Preparations, Progress
 
 __all__: list[str] = []
@@ -123,15 +129,22 @@ def _is_needed(package: Package, lock: Lock, python: str) -> bool:
 
 @attrs.frozen
 class Plan:
-    """The content of an environment."""
+    """The content of an environment.
+
+    Attributes:
+        extended_for: The requester whose environments it may extend. Without one, it serves all requesters.
+    """
 
     python: Python
     requirements: tuple[str, ...]
+    extended_for: str | None = None
 
     @functools.cached_property
     def name(self) -> str:
         runtime = "" if self.python == BASE_PYTHON else stamp_runtime()
         lines = (self.python.executable, self.python.version, runtime, *self.requirements)
+        if self.extended_for is not None:
+            lines += (f"# {self.extended_for}",)
         return "environment-" + hashlib.sha256("\n".join(lines).encode(errors="replace")).hexdigest()[:32]
 
 
@@ -180,6 +193,8 @@ class Environments:
         self._download_locks: Final[defaultdict[int, trio.Lock]] = defaultdict(trio.Lock)
         self._builds: Final[dict[str, _Build]] = {}
         self._built: Final[LRUCache[str, Environment]] = LRUCache(100)
+        #: The plan that serves each requester, by the name of the plan that it has asked for.
+        self._chosen: Final[LRUCache[tuple[str | None, str], Plan]] = LRUCache(100)
         self._failures: Final[TTLCache[str, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
 
     async def find_python(self, version: str) -> Python | None:
@@ -221,6 +236,10 @@ class Environments:
             TaskFailed: It cannot be built.
             TaskDeferred: It is not ready yet.
         """
+        requester = get_activity().presence.requester
+        if (requester, plan.name) not in self._chosen:
+            self._chosen[requester, plan.name] = self._choose(plan, requester)
+        plan = self._chosen[requester, plan.name]
         async with self._cache.open_workspace(plan.name) as workspace:
             marker = workspace.path / _MARKER_FILE
             while not marker.exists():
@@ -229,6 +248,25 @@ class Environments:
                 runtime = None if plan.python == BASE_PYTHON else workspace.path / "runtime"
                 self._built[plan.name] = Environment(workspace.path / "venv", marker.read_text(), plan.python, runtime)
             yield self._built[plan.name]
+
+    def _choose(self, plan: Plan, requester: str | None) -> Plan:
+        """Return the plan for all requesters, unless extending this one's environments saves work."""
+        if plan.name in self._builds or self._is_built(plan):
+            return plan
+        extended = attrs.evolve(plan, extended_for=requester)
+        return extended if self._is_built(extended) or self._list_bases(extended) else plan
+
+    def _is_built(self, plan: Plan) -> bool:
+        return (self._cache.locate_workspace(plan.name) / _MARKER_FILE).exists()
+
+    def _list_bases(self, plan: Plan) -> list[Plan]:
+        """Return the finished environments that a plan can extend. Those with the most of its packages are first."""
+        if plan.extended_for is None:
+            return []
+        needed = set(plan.requirements)
+        own = [one for (requester, _), one in self._chosen.items() if requester == plan.extended_for]
+        bases = [one for one in own if one.python == plan.python and needed.intersection(one.requirements)]
+        return sorted(filter(self._is_built, bases), key=lambda one: len(needed.difference(one.requirements)))
 
     async def _wait_for_build(self, name: str, fill: Callable[[Workspace], Awaitable[None]], packages: int = 0) -> None:
         """Start to fill a workspace unless that is in progress, and wait until it has ended or was abandoned."""
@@ -285,8 +323,10 @@ class Environments:
         self._built.pop(plan.name, None)
         await workspace.clear()
         venv = workspace.path / "venv"
+        linked = workspace.path / "linked"
+        missing = await self._link_from_bases(plan, linked)
         file = workspace.path / "requirements.txt"
-        file.write_text("\n".join(plan.requirements))
+        file.write_text("\n".join(missing))
         python = [plan.python.executable, "-I", "-S"]
         # uv could reach the interpreter through a link, which the sandbox would not have.
         await self._run([*python, "-m", "venv", "--without-pip", str(venv)], workspace)
@@ -294,7 +334,7 @@ class Environments:
             settings.write("relocatable = true\n")  # the installed scripts must work at another path
         if plan.python != BASE_PYTHON:
             await self._build_runtime(workspace, plan.python)
-        if plan.requirements:
+        if missing:
             await self._install(plan.python, ["sync", str(file), f"--python={venv}", "--require-hashes"])
             await workspace.measure()
             # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
@@ -302,8 +342,31 @@ class Environments:
             command = [*python, "-m", "compileall", "-qq", f"-j{processes}", "-x", "/tests/", str(venv / "lib")]
             with contextlib.suppress(CommandKilled):
                 await self._run(command, workspace)  # some packages have files that do not compile
+        if linked.exists():  # this is last, so that uv and the compiler cannot write to the files of a base
+            await trio.to_thread.run_sync(move_into, linked, venv)
+            await trio.to_thread.run_sync(delete_tree, linked)
         (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
-        log.info("environment_built", took_s=round(trio.current_time() - started_at, 1))
+        took_s = round(trio.current_time() - started_at, 1)
+        log.info("environment_built", took_s=took_s, reused=len(plan.requirements) - len(missing))
+
+    async def _link_from_bases(self, plan: Plan, directory: Path) -> Sequence[str]:
+        """Link the packages that earlier environments have into a directory, and return the other requirements."""
+        missing = list(plan.requirements)
+        for base in self._list_bases(plan):
+            shared = {line.partition(" ")[0]: line for line in set(missing).intersection(base.requirements)}
+            if not shared:
+                continue
+            async with self._cache.open_workspace(base.name) as workspace:
+                if not self._is_built(base):  # it has just been evicted
+                    continue
+                try:
+                    names = await trio.to_thread.run_sync(link_packages, workspace.path / "venv", shared, directory)
+                except OSError:
+                    await trio.to_thread.run_sync(delete_tree, directory)
+                    return plan.requirements
+            for name in names:
+                missing.remove(shared[name])
+        return missing
 
     async def _build_runtime(self, workspace: Workspace, python: Python) -> None:
         runtime = workspace.path / "runtime"

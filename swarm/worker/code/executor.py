@@ -32,6 +32,7 @@ from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands
+from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.in_place import InPlaceProcess, read_program
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
@@ -116,6 +117,7 @@ class CodeExecutor(FunctionExecutor):
         self._traffic = traffic
         self._preparations = preparations
         cache.holders = self._children
+        self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox, self._children.size), cache)
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
             cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations
@@ -156,7 +158,9 @@ class CodeExecutor(FunctionExecutor):
             return Needs(function=call.function, resources=call.resources, owner=owner, start_guest=start)
         snapshot = None
         if code.snapshot is not None:
+            self._copies.check(code.snapshot)  # this may save the download
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
+            self._copies.check(code.snapshot)
         try:
             environment = await self._open_environment(call, task, tools, held)
         except TaskDeferred:

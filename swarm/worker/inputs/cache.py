@@ -200,6 +200,10 @@ class InputCache:
                 detail = f"the input {name} was modified during the call; a function must copy it to change it"
                 raise TaskFailed(INPUT_MODIFIED, detail, retryable=True)
 
+    def locate_workspace(self, name: str) -> Path:
+        """Return a workspace's directory. It may not exist, and can be evicted unless it is open."""
+        return self._directory / (_WORKSPACE_PREFIX + name)
+
     @contextlib.asynccontextmanager
     async def open_workspace(self, name: str) -> AsyncIterator[Workspace]:
         """Yield a workspace, which has its earlier content unless it was evicted."""

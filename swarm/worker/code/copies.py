@@ -1,0 +1,56 @@
+"""The limit on shared files in a sandbox without an overlay, where each process copies them into memory."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+from cachetools import LRUCache
+
+from swarm.content.call_reports import INPUT_TOO_LARGE
+from swarm.content.manifest import ContentRef
+from swarm.executors.base import TaskFailed
+from swarm.formatting.sizes import format_bytes
+from swarm.model import Cid
+from swarm.worker.code.sandbox import Sandbox
+from swarm.worker.inputs.cache import InputCache
+
+__all__: list[str] = []
+
+_REMEDY: Final = "raise --max-memory, or use Linux 6.6 or later"
+
+log = structlog.get_logger()
+
+
+def compute_max_copy_bytes(sandbox: Sandbox | None, processes: int) -> int | None:
+    """Return the size of the largest snapshot that each process can copy, or None if they need no copies in memory."""
+    if sandbox is None or sandbox.has_overlay:
+        return None
+    # A process that fills half of its scratch space is replaced after each call. That space is half of the memory.
+    return min(sandbox.scratch_bytes // 2, 2 * sandbox.scratch_bytes // processes)
+
+
+class CopyLimit:
+    """The check of each call's snapshot. After one failure, the root passes the job's calls to other workers."""
+
+    def __init__(self, max_bytes: int | None, cache: InputCache) -> None:
+        self._max_bytes: Final = max_bytes
+        self._cache: Final = cache
+        self._logged: Final[LRUCache[Cid, None]] = LRUCache(100)
+
+    def check(self, snapshot: ContentRef) -> None:
+        """Raise ``TaskFailed`` if a snapshot is too large. Small files take more space once it has been unpacked."""
+        if self._max_bytes is None:
+            return
+        unpacked_bytes = self._cache.measure(snapshot) - snapshot.size_bytes
+        size_bytes = max(snapshot.size_bytes, unpacked_bytes)
+        if size_bytes <= self._max_bytes:
+            return
+        reason = (
+            f"the shared files take {format_bytes(size_bytes)}, but this worker has no overlay, so each process must "
+            f"copy them into memory, where it has {format_bytes(self._max_bytes)}"
+        )
+        if snapshot.cid not in self._logged:
+            self._logged[snapshot.cid] = None
+            log.warning("shared_files_too_large", reason=reason, todo=_REMEDY)
+        raise TaskFailed(INPUT_TOO_LARGE, f"{reason}; its owner can {_REMEDY}", retryable=True)
