@@ -126,7 +126,7 @@ class Indexes:
         if (proxy := self._pip.get("proxy")) and not any(name.upper() in _PROXY_VARIABLES for name in variables):
             variables["ALL_PROXY"] = proxy
         if self._uses_authorities:
-            files = filter(None, (self._authorities, ssl.get_default_verify_paths().cafile))
+            files = [str(file) for file in (self._authorities, ssl.get_default_verify_paths().cafile) if file]
             bundle = directory / "authorities.pem"
             bundle.write_bytes(b"\n".join(Path(file).read_bytes() for file in files))
             variables["SSL_CERT_FILE"] = str(bundle)

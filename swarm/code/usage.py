@@ -54,7 +54,7 @@ def _list_required(names: tuple[str, ...], distributions: tuple[Distribution, ..
 
 def list_linux_requirements(distributions: Collection[Distribution]) -> dict[str, Requirement]:
     """Return what some distributions require on Linux, but not on this machine, by name."""
-    extras = collections.defaultdict(lambda: {""})
+    extras: dict[str, set[str]] = collections.defaultdict(lambda: {""})
     for distribution in distributions:
         for requirement in _list_requirements(distribution):
             if not requirement.marker or requirement.marker.evaluate({**LINUX, "extra": ""}):

@@ -55,13 +55,7 @@ def move_into(source: Path, target: Path) -> None:
 def _list_packages(venv: Path) -> dict[str, set[str]]:
     """Return the files of each package that is complete, and that no other package can have overwritten."""
     files = set(_list_files(venv))
-    matches = list(filter(None, map(_RECORD.fullmatch, files)))
-    if sum((venv / match[0]).stat().st_size for match in matches) > _MAX_RECORDS_BYTES:
-        return {}
-    try:
-        records = {normalize_name(match[2]): _read_record(venv, match) for match in matches}
-    except (ValueError, csv.Error):
-        return {}
+    records = _read_records(venv, files)
     digests = defaultdict(set)
     for record in records.values():
         for path, digest in record.items():
@@ -90,6 +84,17 @@ def _list_files(venv: Path) -> Iterator[str]:
                     pending.append(f"{parent}{entry.name}/")
                 elif entry.is_file(follow_symlinks=False):
                     yield parent + entry.name
+
+
+def _read_records(venv: Path, files: Collection[str]) -> dict[str, Mapping[str, str]]:
+    """Return the record of each package, or none at all if they cannot be read."""
+    matches = list(filter(None, map(_RECORD.fullmatch, files)))
+    if sum((venv / match[0]).stat().st_size for match in matches) > _MAX_RECORDS_BYTES:
+        return {}
+    try:
+        return {normalize_name(match[2]): _read_record(venv, match) for match in matches}
+    except (ValueError, csv.Error):
+        return {}
 
 
 def _read_record(venv: Path, record: re.Match[str]) -> Mapping[str, str]:
