@@ -63,13 +63,14 @@ def _describe(options: Options) -> Iterator[str]:
 def _describe_code(main: Module, project: Project) -> Iterator[str]:
     files = [f"{show_path(main.file)} (only functions and globals)", *sorted(map(show_path, project.files.values()))]
     yield _list("Code, as far as calls use it:", files)
-    if packages := project.dependencies.lock.packages:
+    if packages := project.dependencies.list_for_linux():
         yield _list("Packages, which workers install:", [f"{one.name} {one.version}" for one in packages])
     if installed := project.installed:
         size = format_bytes(measure_packages(installed.packages))
         yield _list(f"Installed files ({size}), from:", list(installed.describe()))
         yield from describe_left_out(installed, sys.maxsize)
     yield from project.warnings
+    yield from project.dependencies.warnings
 
 
 def _find_main() -> Module:

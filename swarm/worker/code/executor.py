@@ -34,6 +34,7 @@ from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
 from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands, build_error
+from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
 from swarm.worker.code.in_place import InPlaceProcess, read_program
 from swarm.worker.code.installed import InstalledPackages, Unpacked
@@ -126,6 +127,7 @@ class CodeExecutor(FunctionExecutor):
         self._preparations = preparations
         self._installed = InstalledPackages(cache)
         cache.holders = self._children
+        self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox, self._children.size), cache)
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
             cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations
@@ -167,7 +169,9 @@ class CodeExecutor(FunctionExecutor):
         installed = await self._open_installed(code, str(task.code_sender), tools, held)
         snapshot = None
         if code.snapshot is not None:
+            self._copies.check(code.snapshot)  # this may save the download
             snapshot = await held.enter_async_context(tools.open_directory(code.snapshot, _SNAPSHOT_NAME))
+            self._copies.check(code.snapshot)
         try:
             environment = await self._open_environment(call, task, tools, held)
         except TaskDeferred:
