@@ -10,6 +10,7 @@ The state is on the disk, so that it also covers the forks of a call.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import posix  # the observer has wrapped the functions of os
 import re
@@ -34,10 +35,11 @@ _DANGLING: Final = "/dev/absent"
 _FUTURE_NS: Final = 2**32 * 10**9
 #: The clock for files lags behind the precise one.
 _TICK_NS: Final = 20_000_000
-_MAX_TEXT_CHARS: Final = 30_000
+#: MAFFT's script has about half as many characters and words.
+_MAX_TEXT_CHARS: Final = 200_000
 _MAX_WORD_CHARS: Final = 200
-_MAX_WORDS: Final = 1000
-_MAX_LINKS: Final = 3000
+_MAX_WORDS: Final = 3000
+_MAX_LINKS: Final = 5000
 _MAX_PATHS: Final = 30
 
 
@@ -74,8 +76,10 @@ class ProgramSearches:
         self._path = path.split(os.pathsep)
         words = _list_words(command)
         in_scripts = list(_read_scripts(words, directory))
+        directories = tuple(one for one in self._path if one != self._entry)  # a search there would count
+        in_installed = [word for name in words for word in _read_installed_script(name, directories)]
         with contextlib.suppress(OSError):  # a call has filled the disk, or removed its temporary directory
-            self._add_links(word for word in (*words, *in_scripts) if "/" not in word)
+            self._add_links(word for word in (*words, *in_scripts, *in_installed) if "/" not in word)
             self._explain(_read_access(self._entry))
         files = (os.path.join(directory, word) for word in in_scripts if "/" in word)
         return [file for file in files if not posix.access(file, os.F_OK)][:_MAX_PATHS]
@@ -177,6 +181,15 @@ def _read_scripts(words: Iterable[str], directory: str) -> Iterator[str]:
                 seen.add(word)
                 pending.append(word)
                 yield word
+
+
+@functools.lru_cache(maxsize=1024)
+def _read_installed_script(name: str, directories: tuple[str, ...]) -> list[str]:
+    """Return the words of the script that a search for a name finds. Many of conda's programs are scripts."""
+    for directory in () if "/" in name else directories:
+        if posix.access(file := os.path.join(directory, name), os.X_OK):
+            return _list_words(_COMMENT.sub("", _read_script(file)))
+    return []
 
 
 def _read_script(path: str) -> str:

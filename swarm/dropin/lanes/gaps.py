@@ -6,9 +6,11 @@ A worker's reports are untrusted. At most, a false one makes a call run on this 
 from __future__ import annotations
 
 import collections
+import contextlib
 import os
 import re
 import shutil
+import tempfile
 import threading
 import traceback
 from collections.abc import Callable, Iterable
@@ -144,12 +146,12 @@ class Gaps:
             return Gap(None)
         return gap if gap is not None and self.is_isolated(result) else None
 
-    def note_own_success(self, function: str, calls: Iterable[int]) -> None:
-        """Stop offering a function if one of these calls has failed on a worker."""
+    def note_own_success(self, function: str, calls: Iterable[int], pickles: Iterable[bytes] = ()) -> None:
+        """Stop offering a function if one of these calls has failed on a worker. ``pickles`` are their arguments."""
         for call in calls:
             if (error := self._doubted.pop(call, None)) is not None:
                 reason = f"a call that succeeds here has failed on a worker:\n{error}"
-                self.report(function, Gap("unconfirmed", reason, _STATE_HINT, is_final=True))
+                self.report(function, Gap("unconfirmed", reason, _choose_hint(pickles), is_final=True))
 
     def note_own_error(self, function: str, calls: Iterable[int], error: BaseException) -> None:
         for call in calls:
@@ -229,6 +231,15 @@ class Gaps:
 
 def describe_variable(name: str) -> Gap:
     return Gap("withheld", f"it needs the variable {name}", VARIABLE_HINT, is_final=True)
+
+
+def _choose_hint(pickles: Iterable[bytes]) -> str:
+    """Return the likely remedy for a failure without an observed cause. No worker sees what a C library lacks."""
+    temporary = os.fsencode(os.path.join(tempfile.gettempdir(), tempfile.gettempprefix()))
+    with contextlib.suppress(ConfigurationError):  # a large argument has left the memory
+        if any(temporary in data for data in pickles):
+            return f"Its arguments name a temporary file. {_TEMPORARY_HINT}"
+    return _STATE_HINT
 
 
 def _find_in_error(error: BaseException) -> Gap | None:

@@ -7,7 +7,7 @@ import itertools
 import math
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from typing import Any, Final
 
@@ -180,7 +180,9 @@ class JobLane(Lane):
 
         def confirm_and_finish(outcome: Outcome | BaseException) -> None:
             if isinstance(outcome, Outcome):
-                gaps.note_own_success(group.name, [group.calls[index].id for index in outcome.finished])
+                gaps.note_own_success(
+                    group.name, [group.calls[index].id for index in outcome.finished], _read_pickles(group.calls[0])
+                )
             else:
                 gaps.note_own_error(group.name, [call.id for call in group.calls], outcome)
             finish(outcome)
@@ -397,6 +399,12 @@ class JobLane(Lane):
         if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._place.is_sharing:
             return False
         return not self._place.job_options.reward_wei
+
+
+def _read_pickles(call: Call) -> Iterator[bytes]:
+    yield call.data
+    for part in filter(None, (call.context.function, *call.parts)):
+        yield part.read()
 
 
 def _describe_missed(function: str, variable: str) -> ConfigurationError:

@@ -1,8 +1,10 @@
 """The confirmation of workers' exceptions, and the warnings that depend on where calls run."""
 
 import os
+import pickle
 import random
 import subprocess
+import tempfile
 from pathlib import Path
 
 import psutil
@@ -40,6 +42,14 @@ def test_a_function_stays_here_once_a_call_has_failed_only_on_a_worker():
     assert not gaps.stopped
     gaps.note_own_success("f", [1])
     assert gaps.stopped == {"f"}
+
+
+def test_a_temporary_file_among_the_arguments_is_the_likely_cause(caplog):
+    gaps = create_gaps()
+    gaps.judge_error("tile", 1, FAILURE, AttributeError())
+    with tempfile.TemporaryDirectory() as directory:
+        gaps.note_own_success("tile", [1], [pickle.dumps(f"{directory}/scene.vrt")])
+    assert "Its arguments name a temporary file." in caplog.text
 
 
 @pytest.mark.parametrize("options", [{"is_isolated": False}, {"is_ordered": True}])

@@ -70,6 +70,12 @@ def test_a_later_search_does_not_hide_one_for_an_unknown_program(observe):
     assert observe(statements) == {UNKNOWN_PROGRAM, "second", "third"}
 
 
+@pytest.mark.usefixtures("_access_times")
+def test_a_search_by_a_long_script_on_the_path_is_named(observe, tmp_path):
+    (tmp_path / "extra/late").write_text("#!/bin/sh\n" + ": padding\n" * 10_000 + "command -v lfs; ls /opt/absent")
+    assert observe("os.environ['PATH'] = 'extra:' + os.environ['PATH']; shell('late')") == {"lfs"}
+
+
 def test_wrapped_functions_look_like_the_originals(observe):
     statements = """
 for function in (open, os.stat, os.system):

@@ -16,8 +16,8 @@ from swarm.storage.blocks import BlockStore
 from swarm.worker.code.commands import Commands
 from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environments, Plan
-from swarm.worker.code.installed import link_packages
 from swarm.worker.code.pythons import BASE_PYTHON
+from swarm.worker.code.reuse import link_packages
 from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
