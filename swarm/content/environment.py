@@ -54,6 +54,8 @@ class Kind(enum.StrEnum):
     METADATA = "metadata"
     PATH = "path"
     PROGRAM = "program"
+    #: A path in a hidden or a temporary directory that a library has not found. It can only explain a failure.
+    CACHE = "cache"
     #: A missing directory in which a call tried to create a file. It is also reported as a path.
     DESTINATION = "destination"
     #: A glob pattern for files that were listed. The caller may have more of them.

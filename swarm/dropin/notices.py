@@ -85,7 +85,10 @@ def explain_stay(subject: str, reason: str, remedy: str = "") -> str:
     lines = [wrap_notice(sentence)]
     for line in details:
         lines.append(textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
-    return "\n".join(filter(None, (*lines, *map(wrap_notice, remedy.splitlines()))))
+    for line in remedy.splitlines():
+        is_command = line.endswith(" …")
+        lines.append(line if is_command else wrap_notice(line))
+    return "\n".join(filter(None, lines))
 
 
 def explain_error(subject: str, error: BaseException) -> str:

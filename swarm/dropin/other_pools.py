@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import multiprocessing.pool
+import os
 import sys
 import threading
 import time
@@ -185,8 +186,8 @@ class _LokyCalls:
             self._plain = self._create_plain(size)
             self._plain._processes = self._by_pid
             processes = Processes(max_workers=size, context=None, initializer=None, initargs=())
-            options = parse_options()
-            options = parse_options(env=(*options.variables, *self._variables))
+            # A variable that the program has inherited is sent only if it is named.
+            options = parse_options(env=(*parse_options().variables, *sorted(self._variables.keys() & os.environ)))
             self._core = Core(processes, options, size, is_awaited=True, variables=self._variables)
             self._core.own.run_in_loky = functools.partial(_run_in_loky, self._plain, self._flags)
             if self._core.starts_here:

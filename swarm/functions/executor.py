@@ -19,6 +19,7 @@ from swarm.content.call_reports import Undone, encode_report
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import Call, link_parts, name_kind
 from swarm.content.cid import LEAF_BYTES, is_raw
+from swarm.content.environment import Kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
 from swarm.content.serialization.nans import normalize_nans
@@ -151,7 +152,10 @@ class FunctionExecutor:
         if response.reason is not None:
             detail = f"the initializer {initializer.call.function}() failed with {response.detail}"
             report = encode_report(response.error, child.take_output(), environment=response.environment)
-            raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=initializer.call.local is None, report=report)
+            observations = response.environment.observations if response.environment else ()
+            lacks_cache = any(kind == Kind.CACHE for kind, _ in observations)  # so would any other worker
+            is_retryable = initializer.call.local is None and not lacks_cache
+            raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=is_retryable, report=report)
 
     def _check_call(self, call: Call, task: TaskBody) -> None:
         """Raise ``TaskFailed`` if this executor must not run a call."""

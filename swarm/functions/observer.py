@@ -13,6 +13,7 @@ import importlib
 import itertools
 import os
 import pkgutil
+import posix  # the functions of os are wrapped
 import re
 import shutil
 import stat
@@ -68,6 +69,8 @@ _MAX_PER_DIRECTORY: Final = 5
 _MAX_WORDS: Final = 30
 #: The number of removed temporary files that a report names.
 _MAX_REMOVED: Final = 100
+#: The number of the paths in libraries' caches that a report names.
+_MAX_CACHE_PATHS: Final = 10
 #: The limit on what a process remembers.
 _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
@@ -123,6 +126,8 @@ class Observer:
         self._written: set[str] = set()
         #: The last paths that ``tempfile`` has created since the previous report.
         self._temporary: Final[collections.deque[str]] = collections.deque(maxlen=_MAX_REMOVED)
+        #: The last paths that libraries have missed in their caches since the previous successful call.
+        self._cache_paths: Final[collections.deque[str]] = collections.deque(maxlen=_MAX_CACHE_PATHS)
         #: The instruction that last went through all variables. If it copies them, it has not asked for any.
         self._iteration: tuple[CodeType, int] | None = None
         #: The program names temporary files itself, so its other processes may expect to find them.
@@ -203,11 +208,11 @@ class Observer:
         read = [] if has_failed or self._view is None else self._view.take_reads()
         read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
         observations = self._list_withheld_reads()
-        removed = self._take_removed()
+        optional = self._take_removed() + self._take_cache_paths(has_failed=has_failed)
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not any((candidates, read_files, observations, removed, self._repeated)):
+        elif not any((candidates, read_files, observations, optional, self._repeated)):
             return _EMPTY_REPORT
         else:
             self._new = []
@@ -215,7 +220,7 @@ class Observer:
         is_partial = _fill_report(observations, new.values())
         if self._view is not None:
             self._repeat(observations, new)
-        observations = _add_if_room(observations, removed)
+        observations = _add_if_room(observations, optional)
         return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=is_partial, read_files=read_files)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
@@ -246,6 +251,13 @@ class Observer:
             names = (name for directory, name in map(os.path.split, paths) if directory == tempfile.tempdir)
             return [_encode_observation(Kind.REMOVED, name) for name in names if name not in left]
         return []
+
+    def _take_cache_paths(self, *, has_failed: bool) -> list[tuple[str, str]]:
+        """Return the missed paths in caches, apart from those that their libraries have then created."""
+        paths = [path for path in list(self._cache_paths) if not posix.access(path, os.F_OK)]
+        if not has_failed:
+            self._cache_paths.clear()
+        return [_encode_observation(Kind.CACHE, self._shorten(path)) for path in paths]
 
     def _repeat(self, observations: list[tuple[str, str]], new: Collection[tuple[Kind, str]]) -> None:
         """Add the earlier observations that still hold to a report, latest first, and remember its new ones."""
@@ -352,6 +364,8 @@ class Observer:
             self._view.note_read(path)
         self._note_spelling(path)
         name = self._name_path(path) if path else None
+        if name is None and path:
+            self._note_cache_path(os.path.abspath(os.fsdecode(path)))
         if name is None or (Kind.PATH, name) in self._seen:
             return
         pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
@@ -360,6 +374,16 @@ class Observer:
             self._add(Kind.PATTERN, pattern)
         else:
             self._add(Kind.PATH, name)
+
+    def _note_cache_path(self, path: str) -> None:
+        """Note a library's search in a cache, unless it only happens because that library is being imported."""
+        if self._view is None or not self._shorten(path).startswith((f"{HOME}/.", f"{TEMPORARY}/")):
+            return
+        if path in self._cache_paths or self._is_shared(path) or find_caller() is None:
+            return
+        frames = (one for one in iter_frames() if self._is_own(one) or one.f_code.co_name == "_find_and_load")
+        if (frame := next(frames, None)) is None or self._is_own(frame):
+            self._cache_paths.append(path)
 
     def _note_spelling(self, path: Any) -> None:
         if self._view is not None and self._view.layout.ignores_spelling and self._view.is_program_running:

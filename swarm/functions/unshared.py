@@ -17,7 +17,7 @@ from swarm.content.layout import RESERVED_PATHS, Layout, find_root
 __all__: list[str] = []
 
 #: The variables that move temporary files and libraries' caches.
-_SCRATCH_VARIABLE: Final = re.compile(r"TMPDIR|MPLCONFIGDIR|HF_HOME|TORCH_HOME|\w+_CACHE(_DIR|_HOME|_PATH)?")
+SCRATCH_VARIABLE: Final = re.compile(r"TMPDIR|MPLCONFIGDIR|HF_HOME|TORCH_HOME|\w+_CACHE(_DIR|_HOME|_PATH)?")
 #: With more files than this, a routine search looks only for new names.
 _MAX_COMPARED: Final = 1500
 
@@ -128,7 +128,7 @@ def _list_directory(path: str) -> list[os.DirEntry[str]]:
 
 def _list_scratch_variables() -> Iterator[str]:
     for name, value in posix.environ.items():  # the observer watches os.environ, whose data this is
-        if _SCRATCH_VARIABLE.fullmatch(os.fsdecode(name)) and value:
+        if SCRATCH_VARIABLE.fullmatch(os.fsdecode(name)) and value:
             with contextlib.suppress(OSError):  # the working directory is gone
                 yield os.path.abspath(os.fsdecode(value))
 

@@ -17,8 +17,10 @@ from swarm.privacy.known import list_secrets, read_text
 
 __all__: list[str] = []
 
-#: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so they only get a warning.
+#: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so outside a cache they only get a warning.
 _LOGIN_NAME: Final = compile_lazily(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
+#: Every ``CACHEDIR.TAG`` starts with this.
+_CACHE_TAG: Final = b"Signature: 8a477f597d28d172789f06886806bc55"
 _MAX_LISTED: Final = 50
 _READ_BYTES: Final = 1024 * 1024
 #: More than a key needs to be recognised.
@@ -44,6 +46,8 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
         return Decision(is_named, names.KEY)
     if is_named and names.is_data_directory(str(path.parent)):
         return Decision(True, names.OWN_KEY)
+    if is_cache_token(path):
+        return Decision(is_named, names.CREDENTIALS)
     text = read_text(path)
     for window in _read_windows(path) if text is None else [text]:
         if has_private_key(window):
@@ -52,9 +56,16 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
             return Decision(is_named, names.OWN_KEY)
     if is_credential_name(path.name) or _LOGIN_NAME.fullmatch(path.name):
         return Decision(True, names.CREDENTIALS)
-    if finding := next(search.search_data(text or b"", known), None):
+    if finding := next(search.search_data((text or b"").removeprefix(_CACHE_TAG), known), None):
         return Decision(True, f"it has {finding}")
     return Decision(True, names.check_private(path.name) if is_named else None)
+
+
+def is_cache_token(path: Path) -> bool:
+    """Return whether a file is a login that a library keeps with its cache. Hugging Face's is beside ``hub``."""
+    if path.name not in ("token", "stored_tokens"):
+        return False
+    return ".cache" in path.parts or path.parent.name == "huggingface" or path.with_name("hub").is_dir()
 
 
 def _read_windows(path: Path) -> Iterator[bytes]:

@@ -21,6 +21,7 @@ from swarm.api.results import Result
 from swarm.code.differences import Difference, find_differences, find_packages
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
+from swarm.dropin.lanes.caches import HUB_HOST, HUB_REMEDY, find_cache
 from swarm.dropin.lanes.returned_files import Obstacle
 from swarm.dropin.notices import NOTICES, VARIABLE_HINT, explain_stay, wrap_notice
 from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
@@ -100,8 +101,8 @@ class Gaps:
         self._max_strikes: Final = 1 if is_ordered else MAX_STRIKES
         self._lock: Final = threading.RLock()
         self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
-        #: The workers' exceptions that the own lane has yet to confirm, by the IDs of their calls.
-        self._doubted: Final[dict[int, str]] = {}
+        #: The gap behind each worker's exception if the own lane does not confirm it, by the ID of its call.
+        self._doubted: Final[dict[int, Gap]] = {}
         #: The functions and the types of exceptions that it has confirmed.
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
@@ -130,23 +131,27 @@ class Gaps:
     def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Gap | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
         if result.reason == Reason.SETUP_FAILED:  # the call has not started
-            return Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
+            gap = Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
+            return _blame_cache(read_environment(result), gap)
         gap = _find_in_error(error)
+        if gap is not None and gap.kind in (Kind.NETWORK, Kind.PATH):
+            gap = _blame_cache(read_environment(result), gap)
         if gap is not None and self._is_private and not self.is_isolated(result):
             return gap._replace(remedy=f"{_REPETITION_NOTICE}\n{gap.remedy}", is_final=True)
         if gap is None and _is_foreign(error):
             gap = Gap("error", f"it failed on a worker:\n{_describe(error)}") if self._is_sharing else None
         elif gap is None and self._needs_confirmation(function, error) and self.is_isolated(result):
-            self._doubted[call] = _describe(error)
+            reason = f"a call that succeeds here has failed on a worker:\n{_describe(error)}"
+            gap = Gap("unconfirmed", reason, _STATE_HINT, is_final=True)
+            self._doubted[call] = _blame_cache(read_environment(result), gap)
             return Gap(None)
         return gap if gap is not None and self.is_isolated(result) else None
 
     def note_own_success(self, function: str, calls: Iterable[int]) -> None:
         """Stop offering a function if one of these calls has failed on a worker."""
         for call in calls:
-            if (error := self._doubted.pop(call, None)) is not None:
-                reason = f"a call that succeeds here has failed on a worker:\n{error}"
-                self.report(function, Gap("unconfirmed", reason, _STATE_HINT, is_final=True))
+            if (gap := self._doubted.pop(call, None)) is not None:
+                self.report(function, gap)
 
     def note_own_error(self, function: str, calls: Iterable[int], error: BaseException) -> None:
         for call in calls:
@@ -200,7 +205,7 @@ class Gaps:
         found: list[Difference] = []
         for kind, name in report.observations:
             if kind == Kind.NETWORK:
-                return Gap(kind, f"it needs the network ({escape_line(name)})", _NETWORK_HINT)
+                return _blame_cache(report, _describe_network(name, bundle))
             if (kind, name) not in self._compared:
                 self._compared[kind, name] = (
                     find_packages(kind, name),
@@ -212,7 +217,8 @@ class Gaps:
             found += (one for one in differences if not (one.kind is Kind.PATH and is_dotenv(Path(one.name))))
         if found:
             difference = min(found, key=lambda one: one.kind is Kind.PATH)  # --files would also cover reading it
-            return Gap(difference.kind, *NOTICES.describe_difference(*difference))
+            gap = Gap(difference.kind, *NOTICES.describe_difference(*difference))
+            return _blame_cache(report, gap) if difference.kind is Kind.PATH else gap
         if report.is_partial:
             return Gap("partial", "it looked for too many things that its worker lacks")
         if not lacking:
@@ -226,6 +232,20 @@ class Gaps:
 
 def describe_variable(name: str) -> Gap:
     return Gap("withheld", f"it needs the variable {name}", VARIABLE_HINT, is_final=True)
+
+
+def _describe_network(address: str, bundle: Bundle) -> Gap:
+    layout = bundle.project.layout
+    remedy = _NETWORK_HINT
+    if address.partition(":")[0] == HUB_HOST and layout is not None and layout.shared:
+        remedy = f"{HUB_REMEDY}\n{remedy}"
+    return Gap(Kind.NETWORK, f"it needs the network ({escape_line(address)})", remedy)
+
+
+def _blame_cache(report: EnvironmentReport | None, gap: Gap) -> Gap:
+    """Return a gap with a library's cache as its reason, if the worker has missed something that is in one here."""
+    cache = find_cache(report)
+    return gap if cache is None else gap._replace(reason=cache.reason, remedy=cache.remedy)
 
 
 def _find_in_error(error: BaseException) -> Gap | None:

@@ -18,6 +18,7 @@ from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
+from swarm.dropin.lanes.caches import find_cache
 from swarm.dropin.lanes.gaps import Gap, Gaps
 from swarm.dropin.lanes.output import OutputRelay
 from swarm.dropin.lanes.returned_files import Author, receive_changes
@@ -161,6 +162,8 @@ class Outcomes:
             value = failure
         if not is_success:
             self._report(value)
+        if not is_success and gaps is None and (cache := find_cache(read_environment(self.result))):
+            NOTICES.add(cache.explain_failure(self._route.name))
         return is_success, value
 
     @property
