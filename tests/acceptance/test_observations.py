@@ -139,3 +139,26 @@ def test_the_client_takes_back_a_task_that_no_worker_has_started(caller):
     task = NewTask(kind="noop", urls=("http://h.example/",), requires=Requires(labels=("absent",)))
     (submitted,) = caller.client.submit([task]).tasks
     assert caller.client._cancel_waiting_tasks([submitted]) == [submitted]
+
+
+def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(caller):
+    cache = caller.home / ".cache/huggingface"
+    write_files(cache, {"hub/blobs/1": "text/model model", "token": "hf_" + "a" * 34})
+    (cache / "hub/types").symlink_to("blobs/1")
+    source = """if True:
+        import mimetypes, multiprocessing, os, sys
+
+        def load():  # mimetypes stands for a library that opens its own files
+            global MODEL
+            MODEL = mimetypes.read_mime_types(os.path.expanduser("~/.cache/huggingface/hub/types"))[".model"]
+
+        def call():
+            return MODEL, mimetypes.read_mime_types(os.path.expanduser("~/.cache/huggingface/token")) is not None
+
+        print(*multiprocessing.Pool(1, load).apply(call))
+    """
+    done = caller.run(SWARM, "python", "-c", source)
+    assert done.stdout == "text/model True\n", done.stderr
+    assert f"HF_HUB_OFFLINE=1 swarm python --read {cache} --env HF_HUB_OFFLINE" in done.stderr
+    done = caller.run(SWARM, "python", "--read", cache, "--env", "HF_HUB_OFFLINE", "-c", source, HF_HUB_OFFLINE="1")
+    assert done.stdout == "text/model False\n", done.stderr

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from tests.acceptance.harness import Scene, until
-from tests.acceptance.test_drop_ins import SWARM, Caller
+from tests.acceptance.test_drop_ins import SWARM, Caller, install_packages
 from tests.acceptance.test_sent_code import Lab
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
@@ -47,6 +47,7 @@ def caller(tmp_path_factory):
     with Scene(tmp_path_factory.mktemp("placement")) as scene:
         caller = Caller(Lab(scene))
         write_files(caller.home, {"data/factor": "3"})
+        install_packages(caller.home / "venv", "dill", "multiprocess")
         yield caller
 
 
@@ -102,6 +103,32 @@ def test_a_tiny_program_opens_no_job(caller):
     jobs = len(list(caller.client.jobs()))
     assert run(caller, "print(multiprocessing.Pool().map(abs, [-1, -2]))", "--with-local") == ("[1, 2]\n", "")
     assert len(list(caller.client.jobs())) == jobs
+
+
+@pytest.mark.parametrize(
+    "pool",
+    [
+        "import multiprocess; pool = multiprocess.Pool(2)",
+        "import joblib; pool = joblib.externals.loky.ProcessPoolExecutor(2)",
+    ],
+    ids=["multiprocess", "loky"],
+)
+def test_workers_help_other_pools_and_see_the_present_state_of_a_class(caller, pool):
+    source = f"""
+class Model:
+    scale = 1
+    def run(self, number):
+        time.sleep(0.2)
+        return number * self.scale, socket.gethostname()
+{pool}
+deadline = time.monotonic() + {TEST_TIMEOUT_S}
+while Model.scale < 3 and time.monotonic() < deadline:
+    values, hosts = zip(*pool.map(lambda number, model=Model(): model.run(number), range(24)))
+    assert values == tuple(number * Model.scale for number in range(24)), values
+    Model.scale += len(set(hosts)) > 1
+print(Model.scale)
+"""
+    assert run(caller, source, "--with-local")[0] == "3\n"
 
 
 def test_the_root_may_stop_before_or_during_a_run(caller):

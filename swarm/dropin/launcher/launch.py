@@ -26,6 +26,7 @@ __all__: list[str] = []
 
 _STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
 _BACKLOG: Final = 128
+_PLACE_FLAGS: Final = frozenset({"--on", "--with-local", "--no-local"})
 
 
 class _Program(NamedTuple):
@@ -58,6 +59,8 @@ def launch_program(
         options["with_local"] = resolve_with_local(options["with_local"])
     program = _find_program(arguments, may_run_plainly=not is_dry_run and options["with_local"] is not False)
     command = [program.python, *program.arguments]
+    if not (places or is_local or options["with_local"] is not None):
+        _note_misplaced_option(arguments)
     launch: dict[str, Any] = {"runtime": program.runtime, "options": options}
     launch["started_at"] = started_at
     launch["is_local"] = is_local
@@ -94,6 +97,18 @@ def _find_program(arguments: Sequence[str], *, may_run_plainly: bool) -> _Progra
         print(f"{arguments[index]} runs on this machine, because {reason}.", file=sys.stderr, flush=True)
         os.execv(command.python, [command.python, *command.flags, *rest])  # noqa: S606 -- the user's own command
     return _Program(command.python, [*allow_variables(command.flags), *rest], runtime, has_flag(command.flags, "EI"))
+
+
+def _note_misplaced_option(arguments: Sequence[str]) -> None:
+    """Say so if an option that chooses machines follows a script which does not seem to have such an option."""
+    _, index = split_flags(arguments)
+    if index is None or not arguments[index].endswith(".py"):
+        return
+    script, *words = arguments[index:]
+    for flag in sorted({word.partition("=")[0] for word in words} & _PLACE_FLAGS):
+        with contextlib.suppress(OSError), open(script, "rb") as file:
+            if flag.encode() not in file.read():
+                print(f"{flag} is passed to {script}. If it is for swarm python, put it first.", file=sys.stderr)
 
 
 def _build_variables(program: _Program, *, is_resumed: bool) -> tuple[dict[str, str], dict[str, str]]:

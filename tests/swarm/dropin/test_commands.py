@@ -143,3 +143,11 @@ def test_a_mistaken_command_line_gets_advice(swarm, directory, line, advice):
     done = swarm(*line.split())
     assert done.returncode == 2
     assert advice in done.stderr
+
+
+def test_an_option_after_the_script_is_pointed_out(swarm, directory):
+    (directory / "python").symlink_to(sys.executable)
+    Path("plain.py").write_text("")
+    Path("own.py").write_text("OPTIONS = ['--on']")
+    assert "--on is passed to plain.py" in swarm("python", "plain.py", "--on", "a").stderr
+    assert "--on" not in swarm("python", "own.py", "--on", "a").stderr

@@ -1,0 +1,133 @@
+"""Under ``swarm python``, other libraries' pools keep their rules, and work that no pool does is named early."""
+
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from tests.package_index import write_files
+from tests.patience import TEST_TIMEOUT_S
+
+BIN = Path(sys.executable).parent
+#: With a root that never answers, the own lane runs all calls.
+LOGIN = {"SWARM_URL": "http://127.0.0.1:9", "SWARM_KEY": "none"}
+NO_POOL = "used no pool"
+MULTIPROCESS = """
+    import multiprocess, time
+
+    class Model:
+        scale = 1
+
+    OFFSET = 0
+    with multiprocess.Pool(2) as pool:
+        OFFSET = 100
+        for Model.scale in (2, 3):
+            print(pool.map(lambda model: model.scale + OFFSET, [Model()] * 3))
+        print(pool.apply(lambda n: lambda: n, [4])(), sum(pool.imap(lambda n: n, range(500))))
+        try:
+            pool.apply_async(time.sleep, [60]).get(0)
+        except multiprocess.TimeoutError:
+            print(isinstance(pool, multiprocess.pool.Pool))
+    print(type(pool).__module__)
+"""
+LOKY = """
+    import os, sys, time
+    from joblib.externals import loky
+
+    executor = loky.get_reusable_executor(2, env={"UNIT": "m"})
+    for SCALE in (2, 3):
+        print(*executor.map(lambda n: n * SCALE, [1, 2]), executor.submit(lambda: os.environ["UNIT"] * SCALE).result())
+    print(type(executor.submit(os._exit, 1).exception()).__name__)
+    executor = loky.get_reusable_executor(2, env={"UNIT": "m"})
+    last = [executor.submit(time.sleep, 0.02) for _ in range(20)][-1]
+    executor.shutdown(wait=False)
+    print(last.result())
+    print(type(last).__module__.partition(".")[0])
+"""
+
+
+@pytest.fixture
+def run(tmp_path):
+    def run(source, *options):
+        write_files(tmp_path, {"main.py": textwrap.dedent(source)})
+        done = subprocess.run(
+            [BIN / "swarm", "python", *options, "main.py"],
+            cwd=tmp_path,
+            env={"HOME": str(tmp_path), "PATH": str(BIN), **LOGIN},
+            capture_output=True,
+            text=True,
+            timeout=TEST_TIMEOUT_S,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout.splitlines(), " ".join(done.stderr.split())
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("source", "library"), [(MULTIPROCESS, "multiprocess"), (LOKY, "joblib")], ids=["dill", "loky"]
+)
+def test_a_pool_is_replaced_only_on_request_and_keeps_its_rules(run, source, library):
+    (*expected, module), messages = run(source)
+    assert module.startswith(library)
+    assert "only with --with-local or --on" in messages
+    assert NO_POOL not in messages
+    (*found, module), messages = run(source, "--with-local")
+    assert (found, module.startswith("swarm")) == (expected, True)
+    assert "because" not in messages
+
+
+def test_a_pool_with_other_rules_stays_and_says_why(run):
+    source = """
+        import dill, multiprocess
+        from joblib.externals import loky
+
+        dill.settings["recurse"] = True
+        multiprocess.Pool(1).terminate()
+        loky.ProcessPoolExecutor(1, initializer=print)
+    """
+    _, messages = run(source, "--with-local")
+    assert "dill's setting recurse" in messages
+    assert "it has an initializer" in messages
+
+
+@pytest.mark.parametrize(
+    ("start", "kind"),
+    [
+        ("multiprocessing.Process(target=int).start()", "Process objects"),
+        ("concurrent.futures.ThreadPoolExecutor().submit(int)", "threads"),
+    ],
+)
+def test_threads_and_processes_are_named_once_when_they_start(run, start, kind):
+    source = f"""
+        import concurrent.futures, multiprocessing, sys
+        for _ in range(3):
+            {start}
+        print("started", file=sys.stderr)
+    """
+    _, messages = run(source)
+    assert messages.startswith(f"The program's {kind} run on this machine.")
+    assert (messages.count("this machine"), messages.endswith("started")) == (1, True)
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "for _ in 'ab': threading.Thread().start()\nmultiprocessing.Pool(1).terminate()",
+        "threading.Thread().start(); tqdm.tqdm().close(); multiprocessing.Manager(); multiprocessing.Manager()",
+    ],
+)
+def test_helpers_of_a_program_or_of_a_library_are_not_named(run, source):
+    _, messages = run(f"import multiprocessing, threading, tqdm\n{source}", "--with-local")
+    assert "The program's" not in messages
+
+
+def test_the_start_of_a_kernel_is_named(run, tmp_path):
+    write_files(tmp_path / "jupyter_client", {"__init__.py": "", "launcher.py": "def launch_kernel(cmd): print(cmd)"})
+    output, messages = run("from jupyter_client.launcher import launch_kernel; launch_kernel('a')")
+    assert output == ["a"]
+    assert "its kernel is another process" in messages
+    assert NO_POOL not in messages
