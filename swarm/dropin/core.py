@@ -280,8 +280,6 @@ class Core:
         series = piece.series
         if self._recorder.is_resumed and not (series.count and series.is_frozen):
             self._recorder.runs.local_tasks.begin_submission(starts_map=series.key is not None and not series.count)
-        if is_prepared and self.is_outdated:
-            self.refresh()
         if is_prepared and not self._shares_objects:
             calls, failures = self._prepare(piece)
             if calls or (failures and not self.starts_here):
@@ -300,6 +298,8 @@ class Core:
 
     def _prepare(self, piece: Piece) -> tuple[list[Call], dict[int, Exception]]:
         """Prepare a piece for workers, or else for the own lane. Return nothing if only the standard pickler can."""
+        if self.is_outdated:
+            self.refresh()
         subject = f"{name_function(piece.chunk.get_function())}()"
         held_bytes = self.scheduler.held_bytes
         if not self.starts_here:

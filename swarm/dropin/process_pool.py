@@ -62,7 +62,7 @@ class Pool(multiprocessing.pool.Pool):
     """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
 
     _state = TERMINATE
-    #: The module of the pool that is replaced. See also ``Processes.dill_pickler``.
+    # The module of the pool that is replaced. See also ``Processes.dill_pickler``.
     _module: Any = multiprocessing.pool
     _pickler: Any = None
 

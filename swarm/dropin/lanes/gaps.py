@@ -131,8 +131,8 @@ class Gaps:
     def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Gap | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
         if result.reason == Reason.SETUP_FAILED:  # the call has not started
-            gap = Gap("setup", f"a worker could not set it up:\n{_describe(error)}", is_final=True)
-            return _blame_cache(read_environment(result), gap)
+            reason = f"a worker could not set it up:\n{_describe(error)}"
+            return _blame_cache(read_environment(result), Gap("setup", reason, is_final=True))
         gap = _find_in_error(error)
         if gap is not None and gap.kind in (Kind.NETWORK, Kind.PATH):
             gap = _blame_cache(read_environment(result), gap)

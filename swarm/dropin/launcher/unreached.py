@@ -86,7 +86,7 @@ def _is_program(module: str) -> bool:
     """Return whether a module is the program's own, or in the package that an installed command or -m runs."""
     main = vars(sys.modules["__main__"])
     package = main.get("__package__") or getattr(main.get("main"), "__module__", None) or "__main__"
-    return is_own(module) or module.partition(".")[0] == package.partition(".")[0]
+    return is_own(module) or module.partition(".")[0] == str(package).partition(".")[0]
 
 
 def _decide(kind: str, starter: str) -> None:
