@@ -141,7 +141,7 @@ class Notices:
             return "That path is in an environment, but belongs to none of its packages.\nUse one outside of it."
         remedy = remedy.format(path=shell.quote(_choose_shared_path(name)))
         if _is_temporary(name):
-            remedy += "\nIf they come from tempfile, set TMPDIR to a shared directory, and send it."
+            remedy += "\nIf they come from tempfile, set TMPDIR to a directory that you share."
         return remedy
 
 
