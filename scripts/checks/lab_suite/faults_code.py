@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 
 from scripts.checks.lab_suite.code_lab import DROP_IN, INTERFACES, POOL, CodeLab, Program
@@ -42,26 +46,44 @@ def _count_failed(program: Program, interface: str, style: str) -> dict[str, flo
     return {f"{interface}, {style}: failed calls": report["failed"]}
 
 
+@contextlib.contextmanager
+def _occupy_workers(lab: CodeLab, granted: Path, count: int) -> Iterator[None]:
+    """Keep a call running on each healthy worker.
+
+    An active task does not prove that, because a worker releases it if its environment is slow to build. Each call
+    therefore reads a named pipe, which can be opened for writing only once the call has started.
+    """
+    pipes = [granted / f"pipe-{number}" for number in range(count)]
+    for pipe in pipes:
+        os.mkfifo(pipe)
+    neighbour = lab.start_program(POOL, "neighbour", "occupy.py", "healthy", *pipes).process
+    with contextlib.ExitStack() as stack:
+        for pipe in pipes:
+            stack.callback(os.close, until(partial(_open_if_read, pipe), "a long call", guard=[neighbour]))
+        yield
+
+
+def _open_if_read(pipe: Path) -> int | None:
+    try:
+        return os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)
+    except OSError as exc:
+        if exc.errno != errno.ENXIO:
+            raise
+        return None
+
+
 def check_busy_workers(
     lab: CodeLab, *, healthy: int = 3, calls: int = 60, busy_s: float = BUSY_S, cases: Iterable[Case] = GOALS
 ) -> dict[str, float]:
     """Check that calls wait for healthy workers that are busy, and that a drop-in shows the exception meanwhile."""
     file = start_workers(lab, healthy=healthy)
-    signal = file.with_name("finish")
-    lab.start_program(POOL, "neighbour", "occupy.py", "healthy", healthy, signal)
-
-    def are_busy() -> bool:
-        active = lab.root.api.call("GET", "/v1/tasks?status=active").ok().get("items", ())
-        return len({task["assignee"] for task in active}) == healthy
-
-    until(are_busy, "the long calls")
-    free_at = time.monotonic() + busy_s
-    programs = {case: _start(lab, *case, file, calls) for case in cases}
-    drop_in = programs[DROP_IN, "map"].process
-    notice = f"A call failed on worker {BROKEN}: FileNotFoundError"
-    until(lambda: notice in drop_in.log.read_text(), "the exception", guard=[drop_in])
-    time.sleep(max(0.0, free_at - time.monotonic()))
-    signal.touch()
+    with _occupy_workers(lab, file.parent, healthy):
+        free_at = time.monotonic() + busy_s
+        programs = {case: _start(lab, *case, file, calls) for case in cases}
+        drop_in = programs[DROP_IN, "map"].process
+        notice = f"A call failed on worker {BROKEN}: FileNotFoundError"
+        until(lambda: notice in drop_in.log.read_text(), "the exception", guard=[drop_in])
+        time.sleep(max(0.0, free_at - time.monotonic()))
     figures = {}
     for case, program in programs.items():
         figures |= _count_failed(program, *case)

@@ -1,18 +1,16 @@
-"""A program whose calls occupy the workers with a label until a file exists: occupy.py LABEL CALLS FILE."""
+"""A program whose calls occupy the workers with a label until their named pipes close: occupy.py LABEL PIPE..."""
 
 import sys
-import time
 from pathlib import Path
 
 from lab import open_executor
 
 
-def wait_for(file):
-    while not Path(file).exists():
-        time.sleep(0.2)
+def wait_for(pipe):
+    Path(pipe).read_bytes()
 
 
 if __name__ == "__main__":
-    label, calls, file = sys.argv[1:]
+    label, *pipes = sys.argv[1:]
     with open_executor(labels=[label]) as executor:
-        list(executor.map(wait_for, [file] * int(calls)))
+        list(executor.map(wait_for, pipes))
