@@ -51,8 +51,8 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     assert any(line.startswith("30 calls on 2 machines") for line in lines), lines
     assert not any("without a sandbox" in line for line in lines), lines
 
-    lines = caller.run(*on, "search.py", within_s=INSTALLATION_S)
-    assert "93.8% correct with {'max_depth': 16, 'n_estimators': 100}" in lines, lines
+    lines = caller.run(*on, "parse.py", within_s=INSTALLATION_S)
+    assert "[0, 1, 2, 3]" in lines, lines
     _wait_until_clean(lab)
 
     first_bytes = lab.sent_bytes()
@@ -67,10 +67,13 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
 
 
 def check_again(lab: Lab, directory: Path) -> dict[str, float]:
-    """The same, and then the search a second time."""
+    """The same, and then a search with scikit-learn, twice."""
     figures = check_bare_hosts(lab, directory / "first")
-    before_bytes = lab.sent_bytes()
-    _open_caller(lab, directory).run("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
+    caller = _open_caller(lab, directory)
+    for _ in range(2):
+        before_bytes = lab.sent_bytes()
+        lines = caller.run("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
+        assert "93.8% correct with {'max_depth': 16, 'n_estimators': 100}" in lines, lines
     figures["MB sent for the second search"] = (lab.sent_bytes() - before_bytes) / 1e6
     assert figures["MB sent for the second search"] < 1, figures
     return figures
