@@ -332,7 +332,9 @@ def f(path):
 with multiprocessing.Pool() as pool:
     print(pool.map(f, sys.argv[1:] * 8))
 """
-    worker = caller.lab.start_worker("stuck", "--accept-code")
+    worker = caller.lab.start_worker("stuck", "--accept-code", "--label", "stuck")
+    # While a worker builds its environment, it may release its calls.
+    caller.run(SWARM, "python", "--label", "stuck", "-c", "import multiprocessing as m; m.Pool().apply(int)")
     until(lambda: caller.client.kind_support("fn.code").workers == 2, "the worker")
     done = caller.run(SWARM, "python", "-c", source, caller.lab.granted)
     worker.process.stop()

@@ -239,7 +239,7 @@ def test_waiting_futures_can_be_cancelled(user):
     user.compare("""
         import concurrent.futures, time
         with concurrent.futures.ProcessPoolExecutor(1) as executor:
-            futures = [executor.submit(time.sleep, 0.3) for _ in range(30)]
+            futures = [executor.submit(time.sleep, seconds) for seconds in [2] + [0.1] * 29]
             executor.shutdown(cancel_futures=True)
         print(futures[-1].cancelled(), sum(not future.cancelled() for future in futures) <= 3)
         """)

@@ -23,7 +23,12 @@ pytestmark = pytest.mark.xdist_group("placement")  # so that the swarm is starte
 
 HERE = socket.gethostname()
 SEEDS = range(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
-START = "import concurrent.futures, multiprocessing, os, pathlib, socket, sys, time\n"
+#: A kill can fall between a call's append and its record. The resumed run then repeats the append, and says so.
+REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get some lines twice")
+MAX_INTERRUPTED_CALLS = 8
+START = "import concurrent.futures, multiprocessing, os, pathlib, select, socket, sys, time\n"
+#: The head of a loop that runs until the test closes the program's input.
+UNTIL_CLOSED = "while not select.select([sys.stdin], [], [], 0)[0]:"
 #: It maps until a worker has helped.
 UNTIL_HELPED = f"""{START}
 def nap(number):
@@ -78,8 +83,8 @@ def kill_and_resume(caller, seed, scale):
     command = (SWARM, "python", "--with-local", "--read", "data", "--files", "results")
     first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)), SCALE=scale)
     output = "".join(first.stdout.readline() for _ in range(generator.randrange(20, 45)))
-    doomed.kill()
     children = psutil.Process(first.pid).children()
+    doomed.kill()
     first.wait(TEST_TIMEOUT_S)
     # They finish the calls that they have. Those of loky would then wait for five minutes, as under python.
     for child in psutil.wait_procs(children, timeout=4)[1]:
@@ -93,7 +98,11 @@ def kill_and_resume(caller, seed, scale):
     # With the same arguments as an earlier attempt, the program would resume that one.
     done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", scale, SCALE=scale)
     assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
-    assert take_results(caller) == files, done.stderr
+    found = take_results(caller)
+    if REPEATED_APPEND.search(" ".join(done.stderr.split())):
+        assert len(found["log"]) <= len(files["log"]) + MAX_INTERRUPTED_CALLS
+        found["log"] = sorted(set(found["log"]))
+    assert found == files, done.stderr
     assert "Reused the results of" in done.stderr
     return int(re.search(r"on workers: (\d+)", done.stderr)[1])
 
@@ -105,16 +114,14 @@ def test_a_tiny_program_opens_no_job(caller):
 
 
 def test_the_root_may_stop_before_or_during_a_run(caller):
-    source = UNTIL_HELPED + "input()\nprint(check(pool), check(multiprocessing.Pool(2)))"
+    source = f"{UNTIL_HELPED}{UNTIL_CLOSED} check(pool)\nprint(check(multiprocessing.Pool(2)))"
     during = caller.start(SWARM, "python", "--with-local", "-c", source)
     until(lambda: during.stdout.readline() == "helped\n", "a worker to help")
-    during.stdin.write("\n")
-    during.stdin.flush()
     until(lambda: list(caller.client.tasks(status="active")), "a worker to have a call")
     caller.lab.root.kill()
     try:
         output, messages = during.communicate(timeout=TEST_TIMEOUT_S)
-        assert (during.returncode, output.endswith(f" { ({HERE}) }\n")) == (0, True), messages
+        assert (during.returncode, output) == (0, f"{ ({HERE}) }\n"), messages
         source = "print(sum(multiprocessing.Pool(2).map(lambda n: time.sleep(0.2) or n, range(30))))"
         before = caller.run(SWARM, "python", "-c", START + source, SWARM_WITH_LOCAL="1")
         assert (before.returncode, before.stdout) == (0, "435\n"), before.stderr
@@ -180,13 +187,19 @@ def main():
     pool = multiprocessing.get_context("{method}").Pool(2, start, [arguments])
     pool.apply(int)
     {after}
-    print(set(pool.map(read, range(160))))
+    values = set()
+    {UNTIL_CLOSED}
+        values.update(pool.map(read, range(30)))
+    print(values.union(pool.map(read, range(30))))
 if __name__ == "__main__":
     main()
 """
     write_files(caller.home, {"changing.py": source})
-    done = caller.run(SWARM, "python", "--with-local", "changing.py")
-    assert (done.stdout, "read() runs on this machine, because" in done.stderr) == ("{1}\n", True), done.stderr
+    process = caller.start("timeout", str(TEST_TIMEOUT_S), SWARM, "python", "--with-local", "changing.py")
+    # The pool compares the values only once it has reached the workers, which can take long.
+    assert any("read() runs on this machine, because" in line for line in process.stderr)
+    output, messages = process.communicate(timeout=TEST_TIMEOUT_S)
+    assert output == "{1}\n", messages
 
 
 #: The statements of a call, and the difference that the pool must name. Only this machine has the process group.

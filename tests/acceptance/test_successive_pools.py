@@ -1,6 +1,7 @@
 """A program's pools take over the sandboxes of its earlier pools, and still start afresh."""
 
 import json
+import os
 import textwrap
 
 import psutil
@@ -93,19 +94,27 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
         "__import__('ctypes').CDLL(None).shmget(7, 4096, 0o1600)",
     ],
 )
-def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement):
+def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement, tmp_path):
+    """A thread runs the statement after its call, which would undo changes to shared files."""
     write_files(caller.home, {"data/input.txt": "original"})
+    pipe = caller.lab.granted / tmp_path.name
+    os.mkfifo(pipe)
     source = f"""
-    import threading, time
+    import select, threading
+    def run_statement():
+        with open("{pipe}", "rb"):
+            {statement}
     def soil():
-        threading.Timer(0.1, lambda: {statement}).start()  # after the call, which would undo changes to shared files
+        threading.Thread(target=run_statement).start()
         return name_sandbox()
     def read():
         return name_sandbox(), open("data/input.txt").read()
     with multiprocessing.Pool(1) as pool:
         pool.apply(read)
         soiled = pool.apply(soil)
-        time.sleep(0.5)
+        closing = select.poll()
+        closing.register(os.open("{pipe}", os.O_WRONLY), select.POLLERR)
+        closing.poll()
     print(json.dumps([soiled, *run_alone(read)]))
     """
     soiled, later, content = run(caller, source, "--read", "data")
