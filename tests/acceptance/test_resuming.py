@@ -80,19 +80,26 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
 def test_only_an_edit_of_the_report_keeps_the_results(caller, options):
     rng = random.Random(70)
     values = dict.fromkeys(PARTS, 1) | {"report": ""}
+    script = "local.py" if "--local" in options else "sent.py"  # a script is resumed where it last ran
     earlier = None
     for part in ["input", *rng.sample([*PARTS, "report", "report"], len(PARTS) + 2)]:
         values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
-        files = {"edited.py": EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
+        files = {script: EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
         write_files(caller.home, files | ({"data/input": str(values[part])} if part == "input" else {}))
         variables = {"LEVEL": str(values["variable"]), "PYTHONDONTWRITEBYTECODE": "1"}
-        done = caller.run(SWARM, "python", "--resume", *options, "edited.py", **variables)
+        done = caller.run(SWARM, "python", "--resume", *options, script, **variables)
         assert done.stdout.count("called 6\n") == 3, done.stderr
         results, marks = zip(*json.loads(done.stdout.splitlines()[-1]), strict=True)
         assert results == ([values[name] for name in PARTS],) * 3, part
         assert len(set(marks)) == 3
         assert (marks == earlier, "because" in done.stderr) == (part == "report", part != "report"), (part, done.stderr)
         earlier = marks
+
+
+def test_calls_that_ran_on_workers_run_again_with_local(caller):
+    source = "import multiprocessing, os; print(multiprocessing.Pool().apply(os.urandom, [16]))"
+    runs = [caller.run(SWARM, "python", "--resume", *options, "-c", source) for options in ([], *[["--local"]] * 2)]
+    assert runs[0].stdout != runs[1].stdout == runs[2].stdout != "", runs
 
 
 def test_without_the_option_an_unfinished_run_is_only_mentioned(caller):
