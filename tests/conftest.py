@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.postgres import Postgres, postgres_cluster
-from tests.tiers import is_long
+from tests.tiers import is_long, may_have_tests
 from tests.unsynced import skip_ledger_syncs
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries new examples.
@@ -108,11 +108,22 @@ def pytest_pycollect_makeitem(
     return (yield)
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Skip the files that have no test of the selected tier."""
+    tier = config.getoption("markexpr")
+    if tier in ("long", "not long") and collection_path.match("test_*.py"):
+        file = str(collection_path.relative_to(config.rootpath))
+        return None if may_have_tests(file, long=tier == "long") else True
+    return None
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Apply the rules of ``tests/tiers.py`` before ``-m`` selects tests."""
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     if is_long(item.nodeid, parameters):
         item.add_marker("long")
+    if item.get_closest_marker("long") and not may_have_tests(item.nodeid.partition("::")[0], long=True):
+        raise pytest.UsageError(f"the long tier would not collect {item.nodeid}; see may_have_tests in tests/tiers.py")
 
 
 @pytest.hookimpl(trylast=True)
@@ -123,8 +134,15 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item._id = type(item.id).parse(grouped_id)
 
 
-def pytest_collection_finish() -> None:
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Keep the garbage collector from scanning the modules and tests, which last as long as the run."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _is_async(test: object) -> bool:

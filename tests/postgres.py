@@ -131,7 +131,9 @@ class Postgres:
             migrate(engine)
             engine.dispose()
         name = f"ledger_{next(self._numbers)}_{secrets.token_hex(4)}"
-        self.execute(f"CREATE DATABASE {name} TEMPLATE {TEMPLATE}")
+        # From version 15, the default is to copy through the WAL, which takes twice as long.
+        strategy = "STRATEGY FILE_COPY" if int((self.directory / "data/PG_VERSION").read_text()) >= 15 else ""
+        self.execute(f"CREATE DATABASE {name} TEMPLATE {TEMPLATE} {strategy}")
         return self.url(name)
 
     @contextlib.contextmanager

@@ -6,8 +6,14 @@ Each entry is a directory, a file or a test, written as for pytest's command lin
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
+
+_PROJECT: Final = Path(__file__).parents[1]
+#: The directory with the ``database`` fixture.
+_LEDGER_TESTS: Final = "tests/rendezvous"
 
 #: Tests that get the ``long`` marker. So does the PostgreSQL variant of each test that uses the ``database`` fixture.
 LONG: Final = (
@@ -107,6 +113,18 @@ def is_long(test_id: str, parameters: Mapping[str, object]) -> bool:
     if _is_listed(test_id, NOT_LONG):
         return False
     return _is_listed(test_id, LONG) or parameters.get("database") == "postgresql"
+
+
+@functools.cache
+def may_have_tests(file: str, *, long: bool) -> bool:
+    """Return whether a tier must collect a file. Each process of pytest-xdist would otherwise import all of them."""
+    if long:
+        return _has_listed(file, (*LONG, _LEDGER_TESTS)) or "mark.long" in (_PROJECT / file).read_text()
+    return _has_listed(file, NOT_LONG) or not _is_listed(file, LONG)
+
+
+def _has_listed(file: str, entries: tuple[str, ...]) -> bool:
+    return _is_listed(file, tuple(entry.partition("::")[0] for entry in entries))
 
 
 def _is_listed(test_id: str, entries: tuple[str, ...]) -> bool:

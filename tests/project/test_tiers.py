@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import LONG, NOT_LONG, is_long
+from tests.tiers import LONG, NOT_LONG, is_long, may_have_tests
 
 ROOT = Path(__file__).parents[2]
 
@@ -32,3 +32,17 @@ def test_every_listed_test_exists() -> None:
 )
 def test_tier_follows_the_rules(test_id: str, parameters: dict[str, str], expected: bool) -> None:
     assert is_long(test_id, parameters) is expected
+
+
+@pytest.mark.parametrize(
+    ("file", "expected"),
+    [
+        ("tests/acceptance/test_hosts.py", (False, True)),
+        ("tests/acceptance/test_demo.py", (True, True)),
+        ("tests/project/test_in_venv.py", (True, True)),
+        ("tests/rendezvous/ledger/tasks/test_tasks.py", (True, True)),
+        ("tests/swarm/test_model.py", (True, False)),
+    ],
+)
+def test_tier_collects_the_files_that_may_have_its_tests(file: str, expected: tuple[bool, bool]) -> None:
+    assert (may_have_tests(file, long=False), may_have_tests(file, long=True)) == expected

@@ -4,6 +4,7 @@ To add a scenario, put a program in ``scenarios``. It must print and write the s
 ``python``. If its first line starts with ``# swarm python``, the rest of that line gives the options.
 """
 
+import compileall
 import shlex
 import shutil
 import subprocess
@@ -55,7 +56,9 @@ class Caller:
 
 @pytest.fixture(scope="module")
 def previous(tmp_path_factory):
-    return releases.extract_release(PREVIOUS, tmp_path_factory.mktemp("release") / PREVIOUS)
+    source = releases.extract_release(PREVIOUS, tmp_path_factory.mktemp("release") / PREVIOUS)
+    compileall.compile_dir(source / "swarm", quiet=1)  # callers and sandboxes write no bytecode
+    return source
 
 
 @pytest.fixture(scope="module", params=["old caller", "old worker"])
