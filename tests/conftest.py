@@ -20,6 +20,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from swarm.privacy import known
 from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_long, may_have_tests
 from tests.unsynced import skip_ledger_syncs
@@ -46,6 +47,9 @@ gc.set_threshold(20_000)
 structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
 
 skip_ledger_syncs()
+
+# The search for secrets would take the suite for the user's program, and read all of its modules again in each test.
+known._LIBRARY_PATHS += tuple(f"{Path(__file__).parents[1] / name}/" for name in ("rendezvous", "scripts", "tests"))
 
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
 
