@@ -25,11 +25,9 @@ from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_long, may_have_tests
 from tests.unsynced import skip_ledger_syncs
 
-# Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries new examples.
-settings.register_profile(
-    "fixed", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
-)
+# Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("fixed", settings.get_profile("search"), derandomize=True, database=None, max_examples=40)
 settings.load_profile("fixed")
 
 # Without cached bytecode, each subprocess takes five seconds to start instead of one.

@@ -13,6 +13,7 @@ from typing import Final
 
 import attrs
 import pytest
+from hypothesis import settings
 
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.model import Role
@@ -76,6 +77,8 @@ def live_api(tmp_path: Path) -> Iterator[LiveApi]:
 def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str) -> None:
     tags = [option for subject in subjects.split(",") for option in ("--include-tag", subject)]
     options = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags]  # all checks run by default
+    if settings().derandomize:  # only --hypothesis-profile=search tries every boundary value, which takes a minute
+        options += ["--phases", "examples,fuzzing,stateful"]
     keys = {f"{role.upper()}_KEY": key or "" for role, key in live_api.keys.items()}
     result = subprocess.run(
         [Path(sys.executable).with_name("st"), *options, f"{live_api.url}/openapi.json"],

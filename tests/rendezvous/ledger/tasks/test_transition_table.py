@@ -483,7 +483,7 @@ def test_random_operations_follow_the_transition_table(tmp_path: Path, monkeypat
         shutil.copy(template, path)
         return str(path)
 
-    run_machine(copied, monkeypatch, examples=60)
+    run_machine(copied, monkeypatch, examples=settings().max_examples // 2)
 
 
 def test_random_operations_follow_the_transition_table_on_postgresql(
@@ -495,6 +495,6 @@ def test_random_operations_follow_the_transition_table_on_postgresql(
         urls.append(postgres.new_database())
         return urls[-1]
 
-    run_machine(fresh, monkeypatch, examples=15)
+    run_machine(fresh, monkeypatch, examples=settings().max_examples // 6)
     for url in urls:
         postgres.drop(url)
