@@ -18,7 +18,7 @@ from swarm.content.environment import MACHINE_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.known import INITIAL_VARIABLES
-from swarm.privacy.values import has_suspect_name, is_plain
+from swarm.privacy.values import has_suspect_name, is_plain, is_random
 
 __all__: list[str] = []
 
@@ -62,20 +62,26 @@ class CondaEnvironment:
 
     def has_file(self, path: str) -> bool:
         """Return whether one of its packages has installed a file."""
-        relative = os.path.relpath(os.path.realpath(path), os.path.realpath(self.prefix))
+        parent, name = os.path.split(path)
+        relative = os.path.relpath(os.path.join(os.path.realpath(parent), name), os.path.realpath(self.prefix))
         return any(relative in record.files for record in self.list_records())
 
     def list_variables(self) -> dict[str, str]:
-        """Return the variables that its activation has set."""
-        names = {"CONDA_PREFIX", *self._list_assigned()} - MACHINE_VARIABLES
-        variables = sorted(INITIAL_VARIABLES.items())
-        return {name: value for name, value in variables if name in names and not name.startswith(_LOCAL_PREFIXES)}
+        """Return the variables that its activation has set, and that the program has not changed or removed."""
+        variables = {}
+        for name in sorted({"CONDA_PREFIX", *self._list_assigned()} - MACHINE_VARIABLES):
+            value = INITIAL_VARIABLES.get(name)
+            if value is not None and value == os.environ.get(name) and not name.startswith(_LOCAL_PREFIXES):
+                variables[name] = value
+        return variables
 
     def is_secret(self, name: str, value: str) -> bool:
         """Return whether one of those must stay here. Unlike the program, activation sets them for any purpose."""
         if has_suspect_name(name) or is_secret_variable(name, value):
             return True
-        return self.prefix not in value and not is_plain(value)
+        if self.prefix in value:  # such as a compiler's flags, or a list of URLs of files
+            return is_random(value.replace(self.prefix, ""))
+        return not is_plain(value)
 
     def _list_assigned(self) -> Iterator[str]:
         """Yield the variables that its scripts may assign, and those of ``conda env config vars``."""

@@ -86,7 +86,9 @@ def _find_conda_environment(kind: str, name: str, project: Project) -> CondaEnvi
         path = shutil.which(name)
     elif kind == Kind.PATH:
         path = next(_find_paths(kind, name, project), None)
-    return None if path is None else find_environment(os.path.abspath(path))
+    environment = None if path is None else find_environment(os.path.abspath(path))
+    # A worker that had it has lacked something else, such as the target of a link.
+    return None if environment in project.installed.environments else environment
 
 
 def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
@@ -94,6 +96,9 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
+    elif kind == Kind.EXTENSION:
+        if name in sys.modules or name in project.modules:  # a library may try one for a GPU that neither machine has
+            yield Difference(Kind.EXTENSION, name)
     elif kind == Kind.PROGRAM:
         yield from (Difference(Kind.PROGRAM, one) for one in _find_program(name))
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
@@ -175,11 +180,11 @@ def _find_paths(kind: str, name: str, project: Project) -> Iterator[str]:
 
 def _select_unsent(paths: Iterator[str], directory: str, project: Project) -> Iterator[str]:
     sent = {os.path.join(directory, part) for path in project.files for part in (path, *path.parents)}
-    shared = list(project.installed.mounts)
+    shared = []
     if project.layout is not None:
-        shared += (*project.layout.shared, *project.layout.links)
+        shared = [*project.layout.shared, *project.layout.links]
         sent.update(str(part) for path in project.layout.list_paths() for part in (path, *Path(path).parents))
-    return (path for path in paths if path not in sent and not find_root(path, shared))
+    return (path for path in paths if not (path in sent or find_root(path, shared) or project.installed.covers(path)))
 
 
 def _match(pattern: str) -> Iterator[str]:

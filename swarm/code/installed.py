@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import re
+import shutil
 import sys
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -18,13 +19,14 @@ from swarm.code.copying import Copying, can_copy
 from swarm.code.dependencies import Dependencies, collect_dependencies
 from swarm.code.usage import list_required
 from swarm.content.environment import PYTHONS
-from swarm.content.installed import select_outermost
+from swarm.content.installed import SYSTEM_PATH, select_outermost
 from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
-from swarm.privacy.files import decide_file
+from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.known import list_secrets
 from swarm.privacy.names import check_private
 
 __all__: list[str] = []
@@ -115,9 +117,28 @@ class Installed:
         return sorted(names - {"CONDA_PREFIX"})
 
     def list_programs(self) -> tuple[str, ...]:
-        """Return the entries of ``PATH`` that workers get."""
-        entries = dict.fromkeys(map(os.path.abspath, os.get_exec_path()))
-        return tuple(entry for entry in entries if find_root(entry, self.mounts))
+        """Return the entries of ``PATH`` that workers have, in their order."""
+        return tuple(entry for entry in _list_path() if entry in SYSTEM_PATH or find_root(entry, self.mounts))
+
+    def list_shadowed(self) -> list[str]:
+        """Return the programs that come before a sent one on ``PATH``, and that workers lack."""
+        sent = self.list_programs()
+        own = os.path.dirname(sys.executable)  # workers install its programs themselves
+        unsent = os.pathsep.join(entry for entry in _list_path() if entry not in (*sent, own))
+        names = {os.path.basename(path) for path in self.paths if os.path.dirname(path) in sent}
+        found = (shutil.which(name) for name in sorted(names) if shutil.which(name, path=unsent))
+        return [path for path in found if path and os.path.dirname(os.path.abspath(path)) not in (*sent, own)]
+
+    def covers(self, path: str) -> bool:
+        """Return whether workers have a path, or do not need it."""
+        if path in self.paths or path in self._directories:
+            return True
+        mount = find_root(path, self.mounts)
+        return mount is not None and not all(map(_is_listed, path.removeprefix(mount).split("/")))
+
+    def decide_files(self) -> dict[Path, Decision]:
+        """Return the decisions on the files of packages that do not come from an index, and so may be private."""
+        return {path: one for source in self._list_distributions() for path, one in _decide_files(source).items()}
 
     def describe(self) -> Iterator[str]:
         """Yield a line for each environment, and one for the other packages."""
@@ -129,18 +150,20 @@ class Installed:
             yield list_names(sorted(f"{one.name} {one.version}" for one in others))
 
     def list_left_out(self) -> list[str]:
-        """Return the files of the environments that no installer has recorded, and packages' private files."""
+        """Return the files of the environments that no installer has recorded."""
         found: set[str] = set()
-        for one in self.distributions:
-            found.update(os.path.join(one.directory.parent, path) for path in one.list_files())
         for prefix in self._prefixes:
             for parent, directories, names in os.walk(prefix):
                 directories[:] = [name for name in directories if _is_listed(name)]
                 found.update(f"{parent}/{name}" for name in names if _is_listed(name))
         for one in list_installed().values() if self.has_python else ():
-            if one not in self.distributions:  # it is sent whole, or with the code, or workers have it
-                found.difference_update(os.path.normpath(one.directory.parent / path) for path in one.list_recorded())
+            found.difference_update(_list_recorded(one))  # it may be sent with the code, or not be needed
         return sorted(found - self.paths)
+
+    @functools.cached_property
+    def _directories(self) -> frozenset[str]:
+        parents = set(map(os.path.dirname, self.paths))
+        return frozenset(parents.union(str(one) for parent in parents for one in Path(parent).parents))
 
     @property
     def _prefixes(self) -> list[str]:
@@ -190,7 +213,8 @@ def choose_packages(
             if not dependencies.compiled:
                 return dependencies, Installed(environments)
         except ConfigurationError:  # conda's packages may have no index, or the name of another project
-            pass
+            if earlier is not None:  # only an optional package has failed
+                raise
     used = list_required([*imported, *optional]).values()
     outside = {one for one in used if not (one.directory.is_relative_to(own.prefix) or one.is_from_source)}
     return _NO_LOCK, Installed(environments | {own}, distributions | outside)
@@ -208,40 +232,66 @@ def _is_in_own_environment(distribution: Distribution) -> bool:
 def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
     # Some libraries look for this directory. Its files stay here, because a channel's URL may have a token.
     yield Package(METADATA_DIRECTORY, (f"{environment.prefix}/{METADATA_DIRECTORY}",), is_native=False)
+    prefix = environment.prefix
+    real_prefix = os.path.realpath(prefix)
+
+    @functools.cache
+    def resolve(directory: str) -> str:  # another package may have installed it as a link
+        real = os.path.realpath(directory)
+        return prefix + real.removeprefix(real_prefix) if find_root(real, [real_prefix]) else directory
+
     for record in environment.list_records():
-        paths = _locate(environment.prefix, record.files)
-        yield Package(record.name, tuple(paths), is_native=record.name == _LEVEL_PACKAGE and record.version != "1")
+        found = map(os.path.split, _select_existing(prefix, record.files))
+        paths = tuple(f"{resolve(parent)}/{name}" for parent, name in found)
+        yield Package(record.name, paths, is_native=record.name == _LEVEL_PACKAGE and record.version != "1")
 
 
 def _list_distribution_files(distribution: Distribution, *, has_python: bool) -> Iterator[str]:
     root = str(distribution.directory.parent)
-    # Scripts and data files go to the prefix above lib/python3.x/site-packages.
-    prefix = re.sub(r"/lib(64)?/python[\d.]+/(site|dist)-packages$", "", root)
-    recorded = (os.path.relpath(os.path.join(root, path), prefix) for path in distribution.list_recorded())
-    for path in _locate(prefix, recorded):
-        name = os.path.basename(path)
-        if name == "direct_url.json":  # its URL may have a password
+    decisions = _decide_files(distribution)
+    for path in _list_recorded(distribution):
+        if path.endswith("/direct_url.json"):  # its URL may have a password
             continue
-        if distribution.is_from_source and (check_private(name) or not decide_file(Path(path), {}).is_sent):
+        if Path(path) in decisions and not decisions[Path(path)].is_sent:
             continue
         if has_python or find_root(path, [root]) or not _is_python_script(path):  # its interpreter stays here
             yield path
 
 
-def _locate(prefix: str, recorded: Iterable[str]) -> Iterator[str]:
-    """Yield the recorded paths that exist below a prefix. A parent that is a link is replaced with its target."""
-    real_prefix = os.path.realpath(prefix)
+def _list_recorded(distribution: Distribution) -> list[str]:
+    root = str(distribution.directory.parent)
+    # Scripts and data files go to the prefix above lib/python3.x/site-packages.
+    prefix = re.sub(r"/lib(64)?/python[\d.]+/(site|dist)-packages$", "", root)
+    return list(_select_existing(prefix, (os.path.join(root, path) for path in distribution.list_recorded())))
 
-    @functools.cache
-    def resolve(directory: str) -> str:
-        real = os.path.realpath(directory)
-        return prefix + real.removeprefix(real_prefix) if find_root(real, [real_prefix]) else directory
 
-    for relative in recorded:
-        parent, name = os.path.split(os.path.normpath(os.path.join(prefix, relative)))
-        # Python rewrites bytecode, so the archive takes whatever each module has at the time.
-        if find_root(parent, [prefix]) and not parent.endswith("/__pycache__") and os.path.lexists(f"{parent}/{name}"):
-            yield f"{resolve(parent)}/{name}"
+@functools.cache
+def _decide_files(distribution: Distribution) -> dict[Path, Decision]:
+    if not distribution.read("direct_url.json") or distribution.read("INSTALLER").strip() == "conda":
+        return {}
+    root = distribution.directory.parent
+    known = list_secrets()
+    decisions = {}
+    for path in distribution.list_files():
+        file = root / path
+        is_library = ".so" in file.suffixes  # auditwheel has put those in hidden directories
+        if not is_library and (reason := next(filter(None, map(check_private, Path(path).parts)), None)):
+            decisions[file] = Decision(False, reason)
+        elif file.is_file() and (decision := decide_file(file, known)).reason:
+            decisions[file] = decision
+    return decisions
+
+
+def _select_existing(prefix: str, recorded: Iterable[str]) -> Iterator[str]:
+    """Yield the recorded paths that exist below a prefix, apart from bytecode, which Python may rewrite."""
+    for entry in recorded:
+        path = os.path.normpath(os.path.join(prefix, entry))
+        if path.startswith(f"{prefix}/") and "/__pycache__/" not in path and os.path.lexists(path):
+            yield path
+
+
+def _list_path() -> list[str]:
+    return list(dict.fromkeys(map(os.path.abspath, os.get_exec_path())))
 
 
 def _is_python_script(path: str) -> bool:

@@ -54,6 +54,8 @@ class Kind(enum.StrEnum):
     METADATA = "metadata"
     PATH = "path"
     PROGRAM = "program"
+    #: A compiled module that was found, but could not be loaded.
+    EXTENSION = "extension"
     #: A path in a hidden or a temporary directory that a library has not found. It can only explain a failure.
     CACHE = "cache"
     #: A missing directory in which a call tried to create a file. It is also reported as a path.

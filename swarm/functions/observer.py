@@ -22,6 +22,7 @@ import sys
 import tempfile
 import zlib
 from collections.abc import Collection, Iterable, Iterator
+from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -49,6 +50,7 @@ from swarm.functions.wrappers import (
     get_package,
     iter_frames,
     replace_everywhere,
+    watch_failures,
     watch_method,
 )
 
@@ -76,7 +78,7 @@ _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
-    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.FINALIZER, Kind.SPELLING}
+    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING}
 )
 #: Code that has one of these names may use the mode or the times of a directory whose status it gets.
 _DIRECTORY_FIELDS: Final = frozenset(
@@ -179,6 +181,8 @@ class Observer:
         import pwd
 
         watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
+        if self._view is not None:
+            watch_failures(ExtensionFileLoader, "create_module", lambda _, spec: self._add(Kind.EXTENSION, spec.name))
         lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
         wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
         extended = (os.getxattr, os.listxattr, os.removexattr, os.setxattr)
@@ -431,13 +435,14 @@ class Observer:
 
     def _note_glob(self, _paths: object, pathname: Any, *, root_dir: Any = None, **_kwargs: Any) -> None:
         pattern = os.path.join(glob.escape(os.fsdecode(root_dir or "")), os.fsdecode(pathname))
-        name = self._name_path(pattern)
+        name = self._name_path(pattern, is_missing=True)
         if name is None:
             return
         directory = os.path.dirname(re.split(r"[*?[]", name)[0])
         is_shared = os.path.isabs(name) and not name.startswith(self._scratch) and os.path.isdir(directory)
         if is_shared and self._view is not None:
             is_shared = bool(os.statvfs(directory).f_flag & os.ST_RDONLY or name.startswith("/proc/"))
+            is_shared = is_shared and not _is_in_conda_environment(pattern)
         if not is_shared and not name.startswith(f"{TEMPORARY}/{tempfile.gettempprefix()}"):
             self._add(Kind.PATTERN, name)
 

@@ -127,6 +127,22 @@ def watch_method(owner: object, name: str, on_call: Callable[..., None]) -> None
     setattr(owner, name, watched)
 
 
+def watch_failures(owner: object, name: str, on_failure: Callable[..., None]) -> None:
+    """Pass a method's arguments to a function whenever it raises an exception."""
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def watched(*args: Any, **kwargs: Any) -> Any:
+        try:
+            return method(*args, **kwargs)
+        except Exception as exc:
+            _notify(on_failure, *args, **kwargs)
+            _hide_frame(exc)
+            raise
+
+    setattr(owner, name, watched)
+
+
 def _notify(callback: Callable[..., None], /, *args: Any, **kwargs: Any) -> None:
     try:  # noqa: SIM105 -- a context manager costs more than most callbacks
         callback(*args, **kwargs)

@@ -19,7 +19,7 @@ from swarm.api.results import Result
 from swarm.code.conda import CondaEnvironment
 from swarm.code.differences import Difference, find_differences, find_providers
 from swarm.code.indexes import get_cache_file, write_cache_file
-from swarm.code.installed import Provider
+from swarm.code.installed import Installed, Provider
 from swarm.code.packing import Project
 from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
 from swarm.content.calls import SentCode
@@ -57,7 +57,6 @@ class Bundle:
 
     Attributes:
         ref: The version for new calls.
-        current: Its content.
     """
 
     def __init__(
@@ -79,10 +78,11 @@ class Bundle:
         self._may_add = True
         self._comparing_s = 0.0
         self._renewals = 0
-        self.current = project
+        #: The content of ``ref``.
+        self._current = project
         self._versions: Final[dict[ContentRef, Project]] = {}
         #: The providers that have what each compared observation names.
-        self._providers: Final[LRUCache[Observation, list[Provider]]] = LRUCache(_MAX_REMEMBERED)
+        self._providers: Final[LRUCache[tuple[Observation, Installed], list[Provider]]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or prepare(project))
 
     def update(self, code: SentCode, labels: tuple[str, ...]) -> tuple[SentCode, tuple[str, ...]]:
@@ -93,6 +93,9 @@ class Bundle:
             labels = tuple(dict.fromkeys((*labels, project.installation.machine.label)))
         return msgspec.structs.replace(code, bundle=ref, installed=project.archive), labels
 
+    def get_project(self, version: ContentRef) -> Project:
+        return self._versions[version]
+
     def add_version(self) -> ContentRef:
         """Return a new version with the same code and packages. Its calls get new processes.
 
@@ -100,7 +103,7 @@ class Bundle:
         """
         with self._lock:
             self._renewals += 1
-            return self._send(self.current)
+            return self._send(self._current)
 
     def renew(self) -> None:
         """Let all further calls have new processes."""
@@ -125,7 +128,7 @@ class Bundle:
             if not lacking:
                 return False
             self._add(lacking.keys())
-            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self.current.package_names}
+            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self._current.package_names}
             if result.status is not Status.COMPLETED and _has_failed_for(result, [*added, *added.values()]):
                 self._notices.add(f"Repeating calls of {self._function}() with {list_names(sorted(added))}.")
                 return True
@@ -143,7 +146,7 @@ class Bundle:
         """Add optional packages, and return whether ``ref`` now has all of them."""
         with self._lock:
             self._add(providers)
-            return self.current.package_names.issuperset(one.name for one in providers)
+            return self._current.package_names.issuperset(one.name for one in providers)
 
     def _review_without_report(self, result: Result, used: ContentRef) -> bool:
         if result.status is Status.COMPLETED:
@@ -154,7 +157,7 @@ class Bundle:
         optional = self._versions[used].package_names - self.project.package_names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
-        if self.current.package_names - self.project.package_names:
+        if self._current.package_names - self.project.package_names:
             self.ref = self._send(self._prepare(self.project))
             self._may_add = False
             write_cache_file(self._file, [])
@@ -167,16 +170,18 @@ class Bundle:
     def _compare(self, report: EnvironmentReport, used: ContentRef) -> Iterator[tuple[Provider, str]]:
         """Warn of new differences, and yield each package that the worker lacked, with the name that it looked for."""
         differences: list[Difference] = []
+        project = self._versions[used]
         for kind, name in report.observations:
-            if (kind, name) not in self._providers:
+            key = ((kind, name), project.installed)
+            if key not in self._providers:
                 if self._comparing_s > _MAX_COMPARING_S:
                     self._notices.add_partial(self._function)
                     continue
                 started_at = time.thread_time()
-                self._providers[kind, name] = find_providers(kind, name, self.current)
-                differences += find_differences(kind, name, self.current)
+                self._providers[key] = find_providers(kind, name, project)
+                differences += find_differences(kind, name, project)
                 self._comparing_s += time.thread_time() - started_at
-            for provider in self.select_lacking(self._providers[kind, name], report, used):
+            for provider in self.select_lacking(self._providers[key], report, used):
                 yield provider, name
         self._notices.add_differences(self._function, differences)
 
@@ -219,7 +224,7 @@ class Bundle:
             ref = self._upload(Path(directory))
         if not self._versions and not project.is_in_place and (project.files or project.dependencies.names):
             self._notices.add(_describe(project, ref))
-        self.current = project
+        self._current = project
         self._versions[ref] = project
         return ref
 

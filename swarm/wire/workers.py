@@ -116,6 +116,8 @@ class KindSupport(Response, frozen=True):
     accepts_parts: bool = False
     #: The addresses of all trusted workers, online or not, if you ask for trusted ones and may send code.
     trusted_addresses: tuple[str, ...] | None = None
+    #: The root lets workers download the packages that a call sends as they are installed.
+    serves_installed: bool = False
 
 
 DUPLICATE_IDENTITY: Final = Stall(

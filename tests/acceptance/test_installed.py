@@ -117,6 +117,31 @@ with multiprocessing.Pool(2) as pool:
     assert "belongs to none of its packages" in done.stderr
 
 
+def test_calls_that_need_what_a_user_has_added_to_an_environment_run_here(caller):
+    prefix, variables = create_environment(caller, "extended")
+    add_package(prefix, "ocr", {"bin/ocr": "#!/bin/sh\necho text", "share/ocr/english": "", "share/fonts/serif": ""})
+    (prefix / "bin/read-page").symlink_to("ocr")
+    write_files(prefix, {"share/ocr/welsh": ""})
+    source = """
+import multiprocessing, os, sys, native
+def list_fonts(_):
+    return native.VERSION, os.listdir(f"{sys.prefix}/share/fonts")
+def list_languages(_):
+    return sorted(os.listdir(f"{sys.prefix}/share/ocr"))
+def read(_):
+    return os.popen("read-page 2> /dev/null").read()
+with multiprocessing.Pool(2) as pool:
+    print([pool.map(function, [0]) for function in (list_fonts, list_languages, read)])
+"""
+    write_files(caller.home, {"pages.py": source})
+
+    messages, _ = caller.compare("pages.py", **variables)
+
+    assert "list_fonts() runs on this machine" not in messages
+    assert "list_languages() runs on this machine" in messages
+    assert "read() runs on this machine" in messages
+
+
 def test_a_compiled_package_joins_the_wheels_and_an_illegal_instruction_is_the_workers_lack(caller):
     install_compiled(caller.home / "venv" / SITE, "tuned")
     source = """

@@ -52,5 +52,6 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
         cores=tuple(sorted(cores, reverse=True)),
         instances=tuple(f"{worker.ref.address}/{worker.ref.instance}" for worker in named),
         accepts_parts=True,
+        serves_installed=True,
         trusted_addresses=trusted,
     )

@@ -10,7 +10,7 @@ import stat
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -33,6 +33,7 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.secrets import remove_url_credentials
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
+from swarm.privacy.files import describe_decisions
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -91,11 +92,19 @@ def measure_packages(packages: Sequence[Package]) -> int:
     return sum(os.lstat(path).st_size for package in packages for path in package.paths)
 
 
-def describe_left_out(installed: Installed, limit: int = _MAX_LISTED) -> Iterator[str]:
+def list_notices(installed: Installed, limit: int = _MAX_LISTED) -> Iterator[str]:
+    """Yield what stays behind, and what is sent beside the packages."""
     if paths := [show_path(Path(path)) for path in installed.list_left_out()]:
-        yield format_list("These files stay here, because they are private or belong to no package:", paths, limit)
+        yield format_list("These files stay here, because they belong to no package:", paths, limit)
+    yield from describe_decisions(installed.decide_files())
+    if names := sorted(installed.list_variables().keys() - {"PYTHONPATH"}):
+        yield format_list("Workers get these variables of conda:", names, limit)
     if names := installed.list_withheld():
         yield format_list("These variables of conda may be secret, and stay here:", names, limit)
+    if paths := installed.list_shadowed():
+        yield format_list(
+            "Results may differ: workers run the sent programs of the same name instead of:", paths, limit
+        )
 
 
 def _check(installed: Installed, layout: Layout | None) -> None:
@@ -133,17 +142,22 @@ def _upload_packages(installed: Installed, client: Client, job: JobId, notify: _
     else:
         heading = "Workers get these installed files, which the root already has:"
     notify("\n  ".join([heading, *installed.describe()]))
-    for notice in describe_left_out(installed):
+    for notice in list_notices(installed):
         notify(notice)
     for package in new:
+        _check_size(parts.values())
         parts[package] = _upload_package(package, client, job)
         write_cache_file(files[package], parts[package])
-        if sum(size_bytes for part in parts.values() for _, size_bytes in part.leaves) > MAX_INPUT_BYTES:
-            raise ConfigurationError(
-                f"the installed packages exceed {format_bytes(MAX_INPUT_BYTES)}, even when they are compressed",
-                hint="use a smaller environment",
-            )
+    _check_size(parts.values())
     return [parts[package] for package in files]
+
+
+def _check_size(parts: Iterable[_Packed]) -> None:
+    if sum(size_bytes for part in parts for _, size_bytes in part.leaves) > MAX_INPUT_BYTES:
+        raise ConfigurationError(
+            f"the installed packages exceed {format_bytes(MAX_INPUT_BYTES)}, even when they are compressed",
+            hint="use a smaller environment",
+        )
 
 
 def _find_cache_file(package: Package) -> Path:

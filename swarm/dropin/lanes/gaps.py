@@ -21,7 +21,7 @@ from cachetools import TTLCache
 
 from swarm.api.results import Result
 from swarm.code.differences import Difference, find_differences, find_providers
-from swarm.code.installed import Provider
+from swarm.code.installed import Installed, Provider
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
@@ -110,8 +110,8 @@ class Gaps:
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
-        self._compared: Final[TTLCache[Observation, tuple[list[Provider], list[Difference]]]] = TTLCache(
-            _MAX_REMEMBERED, _REMEMBERED_S
+        self._compared: Final[TTLCache[tuple[Observation, Installed], tuple[list[Provider], list[Difference]]]] = (
+            TTLCache(_MAX_REMEMBERED, _REMEMBERED_S)
         )
 
     def judge_task(self, function: str, result: Result, bundle: Bundle, used: ContentRef) -> Gap | None:
@@ -208,15 +208,14 @@ class Gaps:
     def _compare(self, function: str, report: EnvironmentReport, bundle: Bundle, used: ContentRef) -> Gap | None:
         lacking: set[Provider] = set()
         found: list[Difference] = []
+        project = bundle.get_project(used)
         for kind, name in report.observations:
             if kind == Kind.NETWORK:
                 return _blame_cache(report, _describe_network(name, bundle))
-            if (kind, name) not in self._compared:
-                self._compared[kind, name] = (
-                    find_providers(kind, name, bundle.current),
-                    list(find_differences(kind, name, bundle.current)),
-                )
-            providers, differences = self._compared.get((kind, name), ([], []))
+            key = ((kind, name), project.installed)
+            if key not in self._compared:
+                self._compared[key] = (find_providers(kind, name, project), list(find_differences(kind, name, project)))
+            providers, differences = self._compared.get(key, ([], []))
             lacking.update(bundle.select_lacking(providers, report, used))
             # The variables of a dotenv file are sent or withheld one by one.
             found += (one for one in differences if not (one.kind is Kind.PATH and is_dotenv(Path(one.name))))

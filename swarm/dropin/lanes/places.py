@@ -72,6 +72,8 @@ __all__: list[str] = []
 #: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
 _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
+#: A task may require labels for Python, the layout, the processor and isolation.
+_OWN_LABELS: Final = 4
 #: The list of all workers costs the root more than their count.
 _LISTING_INTERVAL_S: Final = 5.0
 _ENCODING_HINT: Final = "Pass encoding=... to it, or set PYTHONUTF8=1."
@@ -126,7 +128,9 @@ class OtherMachines(SharedSwarm):
         self.max_running = 1 if count == 1 else None
         self.may_pickle: Final = options.trusts_results
         self.job_options: Final = attrs.evolve(options.job, trusted_only=options.job.trusted_only or self.may_pickle)
-        may_copy = count != 1 and not options.job.reward_wei and len(options.job.labels) + 3 <= MAX_REQUIRED_LABELS
+        may_copy = (
+            count != 1 and not options.job.reward_wei and len(options.job.labels) + _OWN_LABELS <= MAX_REQUIRED_LABELS
+        )
         self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self.hash_seed: Final = pool.recorder.runs.hash_seed
@@ -373,7 +377,13 @@ class OtherMachines(SharedSwarm):
         if machine is None or not (project.installed or project.list_compiled()):
             return project
         labels = (*self.job_options.labels, *self._labels, machine.label)
-        if not self._count(run, labels, trusted=self.job_options.trusted_only).workers:
+        support = self._count(run, labels, trusted=self.job_options.trusted_only)
+        if project.installed and not support.serves_installed:
+            raise UnsuitableWorkers(
+                f"the root is too old to pass on installed files ({_name_compiled(project)})",
+                hint="ask its operator to upgrade it to 0.5.0 or later",
+            )
+        if not support.workers:
             raise UnsuitableWorkers(
                 f"no worker can run this machine's compiled files ({_name_compiled(project)})",
                 hint=f"that needs Linux on {machine.processor}, a sandbox, and task-swarm 0.5.0 or later",

@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
 from swarm.content.locations import Location
-from swarm.dropin.files.installed import describe_left_out, measure_packages
+from swarm.dropin.files.installed import list_notices, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files
@@ -68,7 +68,7 @@ def _describe_code(main: Module, project: Project) -> Iterator[str]:
     if installed := project.installed:
         size = format_bytes(measure_packages(installed.packages))
         yield _list(f"Installed files ({size}), from:", list(installed.describe()))
-        yield from describe_left_out(installed, sys.maxsize)
+        yield from list_notices(installed, sys.maxsize)
     yield from project.warnings
     yield from project.dependencies.warnings
 

@@ -64,6 +64,7 @@ def launch_program(
     launch: dict[str, Any] = {"runtime": program.runtime, "options": options}
     launch["started_at"] = started_at
     launch["is_local"] = is_local
+    launch["ignores_variables"] = program.ignores_variables
     launch["installation"] = get_own_installation()
     has_root = not is_local and bool(places or has_login(os.environ))
     launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}

@@ -22,12 +22,11 @@ _REMEDY: Final = "raise --max-memory, or use Linux 6.6 or later"
 log = structlog.get_logger()
 
 
-def compute_max_copy_bytes(sandbox: Sandbox | None, processes: int) -> int | None:
+def compute_max_copy_bytes(sandbox: Sandbox | None) -> int | None:
     """Return the size of the largest snapshot that each process can copy, or None if they need no copies in memory."""
     if sandbox is None or sandbox.has_overlay:
         return None
-    # A process that fills half of its scratch space is replaced after each call. That space is half of the memory.
-    return min(sandbox.scratch_bytes // 2, 2 * sandbox.scratch_bytes // processes)
+    return sandbox.scratch_bytes // 2  # a process that fills more is replaced after each call
 
 
 class CopyLimit:

@@ -127,7 +127,7 @@ class CodeExecutor(FunctionExecutor):
         self._preparations = preparations
         self._installed = InstalledPackages(cache)
         cache.holders = self._children
-        self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox, self._children.size), cache)
+        self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox), cache)
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
             cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations

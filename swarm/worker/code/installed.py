@@ -20,7 +20,7 @@ import structlog
 import trio
 
 from swarm.content.call_reports import INPUT_TOO_LARGE
-from swarm.content.file_archive import MAX_MEMBERS, PIECE_BYTES
+from swarm.content.file_archive import PIECE_BYTES
 from swarm.content.installed import Entry, Installation, Kind, Stream, read_entries
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import measure_member
@@ -35,6 +35,9 @@ __all__: list[str] = []
 
 _ARCHIVE_NAME: Final = "installed"
 _MARKER_FILE: Final = "complete"
+#: The limit on the paths of links and directories, which stay in the worker's own memory until the end.
+_MAX_REMEMBERED_BYTES: Final = 32_000_000
+_OBJECT_BYTES: Final = 100
 
 log = structlog.get_logger()
 
@@ -123,45 +126,58 @@ def unpack(archive: Path, unpacked: Unpacked, reserve: Callable[[int], None]) ->
     """
     assert unpacked.tree is not None  # noqa: S101 -- there is an archive
     top = os.fsencode(unpacked.tree)
-    directories = _Directories(top)
+    tree = _Tree(top)
     # A link can then replace neither a mount, nor a parent of any other entry.
     for mount in unpacked.installation.mounts:
-        directories.create(os.fsencode(mount))
-    links: list[Entry] = []
+        tree.create_directory(os.fsencode(mount))
     total_bytes = 0
     with gzip.open(archive) as stream:
         for entry in read_entries(stream):
             total_bytes += measure_member(entry.size_bytes + len(entry.target))
             if total_bytes > unpacked.installation.size_bytes:
                 raise MalformedInput("they are larger than declared")
-            reserve(total_bytes + directories.size_bytes)
-            directories.create(entry.path if entry.kind is Kind.DIRECTORY else os.path.dirname(entry.path))
+            reserve(total_bytes + tree.directory_bytes)
+            tree.create_directory(entry.path if entry.kind is Kind.DIRECTORY else os.path.dirname(entry.path))
             if entry.kind is Kind.FILE:
                 _write_file(stream, entry, top + entry.path)
             elif entry.kind is Kind.LINK:
-                links.append(entry)
-    for entry in links:
-        os.symlink(entry.target, top + entry.path)
+                tree.add_link(entry)
+    tree.create_links()
 
 
-class _Directories:
+class _Tree:
+    """The directories and links of a tree that is being unpacked."""
+
     def __init__(self, top: bytes) -> None:
         os.mkdir(top)
         self._top: Final = top
-        self._created: Final = {b"/"}
+        self._directories: Final = {b"/"}
+        self._links: Final[list[Entry]] = []
+        self._remembered_bytes = 0
 
     @property
-    def size_bytes(self) -> int:
-        return len(self._created) * measure_member(0)
+    def directory_bytes(self) -> int:
+        return len(self._directories) * measure_member(0)
 
-    def create(self, path: bytes) -> None:
-        if path in self._created:
-            return
-        if len(self._created) > MAX_MEMBERS:
-            raise MalformedInput(f"there are more than {MAX_MEMBERS:,} directories")
-        self.create(os.path.dirname(path))
-        os.mkdir(self._top + path)
-        self._created.add(path)
+    def create_directory(self, path: bytes) -> None:
+        if path not in self._directories:
+            self._remember(len(path))
+            self.create_directory(os.path.dirname(path))
+            os.mkdir(self._top + path)
+            self._directories.add(path)
+
+    def add_link(self, entry: Entry) -> None:
+        self._remember(len(entry.path) + len(entry.target))
+        self._links.append(entry)
+
+    def create_links(self) -> None:
+        for entry in self._links:
+            os.symlink(entry.target, self._top + entry.path)
+
+    def _remember(self, size_bytes: int) -> None:
+        self._remembered_bytes += size_bytes + _OBJECT_BYTES
+        if self._remembered_bytes > _MAX_REMEMBERED_BYTES:
+            raise MalformedInput("there are too many links and directories")
 
 
 def _write_file(stream: Stream, entry: Entry, path: bytes) -> None:

@@ -24,7 +24,7 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
-from swarm.content.installed import Installation
+from swarm.content.installed import SYSTEM_PATH, Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
@@ -44,6 +44,7 @@ from swarm.worker.code.relay import RelayCapture
 from swarm.worker.code.sandbox import (
     ENVIRONMENT,
     FILES,
+    NETWORK,
     OWN_DIRECTORIES,
     RUNTIME,
     SCRATCH,
@@ -69,7 +70,6 @@ RENEWAL_TIMEOUT_S: Final = 60.0
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
-_SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 
 
 class GuestProcess(ChildProcess):
@@ -213,7 +213,8 @@ class SandboxedProcess(GuestProcess):
     @property
     def crash_reason(self) -> Reason:
         is_unfit = self._has_installation and self._exit_code == -signal.SIGILL
-        return Reason.SETUP_FAILED if is_unfit else Reason.CRASHED
+        # A caller repeats a call that was not set up, which is safe only if it has had no effects.
+        return Reason.SETUP_FAILED if is_unfit and NETWORK not in self._sandbox.grants else Reason.CRASHED
 
     async def start(self) -> None:
         await super().start()
@@ -327,7 +328,7 @@ def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
     return {
         **list_loader_variables(),
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
-        "PATH": f"{python.parent}:{_SYSTEM_PATH}",
+        "PATH": ":".join((str(python.parent), *SYSTEM_PATH)),
         "LANG": "C.UTF-8",
         "USER": "swarm",
     }
@@ -336,7 +337,10 @@ def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
 def _build_python_command(installation: Installation, python: PurePath) -> list[str]:
     """Set the caller's variables inside the sandbox. Outside, ``LD_PRELOAD`` would run the caller's code."""
     own = () if installation.python else (str(python.parent),)
-    variables = {**installation.variables, "PATH": ":".join((*own, *installation.programs, _SYSTEM_PATH))}
+    variables = {
+        **installation.variables,
+        "PATH": ":".join(dict.fromkeys((*own, *installation.programs, *SYSTEM_PATH))),
+    }
     assignments = (f"{name}={value}" for name, value in variables.items())
     return ["/usr/bin/env", *assignments, installation.python or str(python)]
 

@@ -88,9 +88,9 @@ def test_only_a_package_with_its_own_files_is_linked(tmp_path, files, linked):
     assert (tmp_path / "key").stat().st_nlink == 1
 
 
-@pytest.mark.parametrize(("has_overlay", "processes", "limit"), [(True, 2, None), (False, 2, 100), (False, 8, 50)])
-def test_copies_must_fit_the_memory_of_each_process(has_overlay, processes, limit):
-    assert compute_max_copy_bytes(Sandbox(scratch_bytes=200, has_overlay=has_overlay), processes) == limit
+@pytest.mark.parametrize(("has_overlay", "limit"), [(True, None), (False, 100)])
+def test_copies_must_fit_the_memory_of_each_process(has_overlay, limit):
+    assert compute_max_copy_bytes(Sandbox(scratch_bytes=200, has_overlay=has_overlay)) == limit
 
 
 def test_small_files_count_as_they_are_unpacked():

@@ -68,6 +68,14 @@ def test_an_archive_cannot_reach_the_workers_files(tmp_path, build):
     assert {path.name: path.read_text() for path in outside.iterdir()} == {"owned": "mine"}
 
 
+def test_links_cannot_fill_the_workers_memory(tmp_path):
+    (tmp_path / "archive").write_bytes(gzip.compress(link("/env/a", "x" * 16_000) * 2100, 1))
+    unpacked = Unpacked(msgspec.structs.replace(INSTALLATION, size_bytes=10**10), tmp_path / "tree")
+
+    with pytest.raises(MalformedInput, match="too many links"):
+        unpack(tmp_path / "archive", unpacked, lambda _: None)
+
+
 @pytest.mark.parametrize(
     "fields",
     [

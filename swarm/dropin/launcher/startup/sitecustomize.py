@@ -22,9 +22,18 @@ def _start() -> Callable[[], None]:
     sys.path.remove(os.path.dirname(__file__))
     del os.environ["PYTHONPATH"]  # the program's own subprocesses are ordinary ones
     os.environ.update(launch["variables"])
+    if launch["ignores_variables"]:
+        _pass_on_flag("-E")
     replacing = _load_drop_ins(imports, launch["runtime"])
     replacing.replace_pools(launch, variables)
     return lambda: replacing.shorten_setup_errors(launch)
+
+
+def _pass_on_flag(flag: str) -> None:
+    """Give the interpreters that multiprocessing starts an option that the launcher has removed from this one."""
+    subprocess = importlib.import_module("subprocess")
+    list_flags = subprocess._args_from_interpreter_flags
+    vars(subprocess)["_args_from_interpreter_flags"] = lambda: [*list_flags(), flag]
 
 
 def _load_drop_ins(imports: ModuleType, runtime: str) -> ModuleType:

@@ -1,0 +1,71 @@
+"""The files and variables that travel as they are installed."""
+
+import os
+
+import pytest
+
+from swarm.code.conda import CondaEnvironment
+from swarm.code.installed import Installed
+from swarm.functions.distributions import Distribution
+from swarm.privacy.known import INITIAL_VARIABLES
+from tests.conda_environment import COMPILED, SITE, add_package, install_compiled
+from tests.package_index import write_files
+
+
+def install(site, **options):
+    install_compiled(site, "fast", **options)
+    return Installed(distributions=frozenset([Distribution("fast", "1.0", site / "fast-1.0.dist-info")]))
+
+
+def test_a_wheel_from_a_file_keeps_its_keys_here(tmp_path):
+    private = ("fast/.env", "fast/id_rsa", "fast/.secrets/database.txt")
+    installed = install(tmp_path / SITE, extra_files=dict.fromkeys((*private, "fast/.libs/libm.so.6"), "x"))
+    write_files(tmp_path / SITE, {"fast-1.0.dist-info/direct_url.json": '{"url": "file:///a.whl", "archive_info": {}}'})
+
+    sent = {os.path.relpath(path, tmp_path / SITE) for path in installed.paths if ".dist-info" not in path}
+
+    assert sent == {"fast/__init__.py", f"fast/{COMPILED.name}", "fast/.libs/libm.so.6"}
+    assert set(installed.decide_files()) == {tmp_path / SITE / path for path in private}
+
+
+def test_a_package_below_lib64_keeps_that_path(tmp_path):
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "lib64").symlink_to("lib")
+    site = tmp_path / SITE.replace("lib/", "lib64/")
+
+    installed = install(site)
+
+    assert installed.mounts == (str(site),)
+    assert installed.list_variables() == {"PYTHONPATH": str(site)}
+    assert f"{site}/fast/__init__.py" in installed.paths
+
+
+def test_path_keeps_its_order_and_a_hidden_program_is_named(tmp_path, monkeypatch):
+    add_package(tmp_path / "env", "tools", {"bin/align": "", "bin/index": ""})
+    add_package(tmp_path / "home", "wrapper", {"bin/align": ""})
+    monkeypatch.setenv("PATH", f"{tmp_path}/home/bin:/usr/bin:{tmp_path}/env/bin")
+
+    installed = Installed(frozenset([CondaEnvironment(f"{tmp_path}/env")]))
+
+    assert installed.list_programs() == ("/usr/bin", f"{tmp_path}/env/bin")
+    assert installed.list_shadowed() == [f"{tmp_path}/home/bin/align"]
+
+
+@pytest.mark.parametrize(
+    ("initial", "current", "is_sent"),
+    [
+        ("{}/share/proj", "{}/share/proj", True),
+        ("file://{}/catalog file:///etc/catalog", "file://{}/catalog file:///etc/catalog", True),
+        ("{}/share/proj", None, False),
+        ("{}/seat:9f8a7b6c5d4e3f2a1b0c9d8e", "{}/seat:9f8a7b6c5d4e3f2a1b0c9d8e", False),
+    ],
+)
+def test_a_variable_of_activation_stays_if_it_was_removed_or_may_be_secret(
+    tmp_path, monkeypatch, initial, current, is_sent
+):
+    add_package(tmp_path, "tool", {"etc/conda/activate.d/tool.sh": "export TOOL_DATA=x"})
+    monkeypatch.setitem(INITIAL_VARIABLES, "TOOL_DATA", initial.format(tmp_path))
+    if current is not None:
+        monkeypatch.setenv("TOOL_DATA", current.format(tmp_path))
+
+    assert ("TOOL_DATA" in Installed(frozenset([CondaEnvironment(str(tmp_path))])).list_variables()) == is_sent
