@@ -10,8 +10,6 @@ from types import SimpleNamespace
 from typing import Final
 
 from swarm.api.login import has_login
-from swarm.code.copying import Copying
-from swarm.content.machines import describe_machine
 from swarm.dropin.hosts.client import HUBS, Hub, get_own_installation
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
@@ -55,13 +53,6 @@ def choose_placement(options: Options) -> Placement:
     if needs_workers or options.with_local is False:
         return Placement.WORKERS_ONLY
     return Placement.BOTH if options.with_local else Placement.WORKERS
-
-
-def choose_copying(options: Options) -> Copying:
-    """Return which compiled files a pool may send. Only options that 0.4.0 lacked let them change a program's route."""
-    if describe_machine() is None:
-        return Copying.NEVER
-    return Copying.IF_USEFUL if options.with_local or options.places else Copying.IF_REQUIRED
 
 
 def open_hub(options: Options) -> Hub:

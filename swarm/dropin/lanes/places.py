@@ -28,7 +28,7 @@ from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.pickling import pickle_alone
-from swarm.dropin.files.installed import send_installed
+from swarm.dropin.files.installed import choose_copying, send_installed
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
@@ -44,7 +44,7 @@ from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
-from swarm.dropin.placement import LAUNCH, Placement, choose_copying
+from swarm.dropin.placement import LAUNCH, Placement
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names

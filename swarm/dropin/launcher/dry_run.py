@@ -13,12 +13,11 @@ from typing import Any, NoReturn
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
 from swarm.content.locations import Location
-from swarm.dropin.files.installed import list_notices, measure_packages
+from swarm.dropin.files.installed import choose_copying, list_notices, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files
 from swarm.dropin.options import Options, parse_options
-from swarm.dropin.placement import choose_copying
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
