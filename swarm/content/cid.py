@@ -237,6 +237,11 @@ class FileBuilder:
             if len(self._leaf) == LEAF_BYTES:
                 yield from self._finish_leaf()
 
+    def cut(self) -> Iterator[tuple[Cid, bytes]]:
+        """End the present leaf, even if it is not full."""
+        if self._leaf:
+            yield from self._finish_leaf()
+
     def finish(self) -> Iterator[tuple[Cid, bytes]]:
         """Flush the remaining leaf and nodes. A single leaf is its own root."""
         if self._leaf or not self._levels[0]:

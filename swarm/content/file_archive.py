@@ -7,8 +7,10 @@ changes of its calls. Neither side trusts the other's archives.
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import hashlib
+import itertools
 import os
 import stat
 from collections.abc import Iterable, Iterator
@@ -25,9 +27,13 @@ __all__: list[str] = []
 MAX_MEMBERS: Final = 500_000
 #: The limit on the files and directories that one task changes.
 MAX_CHANGES: Final = 100_000
+#: It is also the size of a full leaf.
 PIECE_BYTES: Final = 1024 * 1024
 #: An append names the version that it continues by this much of its end.
 TAIL_BYTES: Final = 4096
+#: From this size on, a file's content has leaves of its own, which are the same in every archive. A worker therefore
+#: has those of the files that it has returned. For smaller files, the further blocks would cost more than they save.
+_MIN_SEPARATE_BYTES: Final = PIECE_BYTES // 2
 _LENGTH_BYTES: Final = 4
 _MAX_HEADER_BYTES: Final = 8192
 #: With the worker's own directory, a path must stay below Linux's limit of 4,096 bytes.
@@ -110,10 +116,9 @@ class Stored(NamedTuple):
 _ENTRIES: Final = msgspec.msgpack.Decoder(Entry)
 
 
-def read_archive(archive: IO[bytes], max_entries: int) -> Iterator[Stored]:
+def read_archive(archive: IO[bytes], max_entries: int, offset: int = 0) -> Iterator[Stored]:
     """Yield the entries of an archive, or raise ``MalformedInput``. Their paths are absolute and normalized."""
     end = archive.seek(0, os.SEEK_END)
-    offset = 0
     count = 0
     while offset < end:
         count += 1
@@ -132,6 +137,35 @@ def read_archive(archive: IO[bytes], max_entries: int) -> Iterator[Stored]:
         if offset > end:
             raise MalformedInput(f"the content of {entry.path!r:.200} is incomplete")
         yield Stored(entry, archive, start)
+
+
+def build_leaves(entries: Iterable[Stored]) -> Iterator[bytes]:
+    """Yield the archive of some entries as leaves."""
+    leaf = bytearray()
+    for stored in entries:
+        size_bytes = stored.entry.size_bytes
+        is_separate = size_bytes >= _MIN_SEPARATE_BYTES
+        for piece in itertools.chain([stored.entry.encode()], stored.read() if size_bytes and not is_separate else ()):
+            if len(leaf) + len(piece) > PIECE_BYTES:
+                yield bytes(leaf)
+                leaf.clear()
+            leaf += piece
+        if is_separate:
+            yield bytes(leaf)
+            leaf.clear()
+            yield from stored.read()
+    if leaf:
+        yield bytes(leaf)
+
+
+def list_cuts(path: Path) -> list[int]:
+    """Return the offsets at which leaves must end, so that a task's changes share them with ``build_leaves``."""
+    cuts: list[int] = []
+    with contextlib.suppress(MalformedInput, OSError), path.open("rb") as archive:  # its reader reports these
+        for entry, _, offset in read_archive(archive, MAX_CHANGES):
+            if entry.size_bytes >= _MIN_SEPARATE_BYTES:
+                cuts += (offset, offset + entry.size_bytes)
+    return cuts
 
 
 def is_file_archive(path: Path) -> bool:
@@ -164,9 +198,9 @@ def find_entry(path: str, root: str = "") -> Stored | None:
     return Stored(build_entry(path, status.st_mode, status.st_size, status.st_mtime_ns), root + path)
 
 
-def write_file(stored: Stored, path: str) -> None:
+def write_file(stored: Stored, path: str, *, is_new: bool = False) -> None:
     """Give a file on a worker the content, mode and time of an entry."""
-    with open(path, "wb") as file:
+    with open(path, "xb" if is_new else "wb") as file:
         file.writelines(stored.read())
         file.flush()
         os.fchmod(file.fileno(), stored.entry.mode | stat.S_IRUSR)

@@ -111,7 +111,7 @@ class Tools:
     open_writer: Callable[[], BodyWriter] | None = None
     open_input: OpenInput = reject_input
     losses: LossLog = attrs.field(factory=LossLog, eq=False)
-    store_file: Callable[[Path], Awaitable[ContentRef]] = attrs.field()
+    store_file: Callable[..., Awaitable[ContentRef]] = attrs.field()
     open_directory: OpenInput = reject_input
     read_input: Callable[[ContentRef], Awaitable[bytes]] | None = None
 
@@ -123,8 +123,8 @@ class Tools:
         return store_all
 
     @store_file.default
-    def _default_store_file(self) -> Callable[[Path], Awaitable[ContentRef]]:
-        async def store_file(path: Path) -> ContentRef:
+    def _default_store_file(self) -> Callable[..., Awaitable[ContentRef]]:
+        async def store_file(path: Path, **_layout: object) -> ContentRef:
             return await self.store(await trio.to_thread.run_sync(path.read_bytes))
 
         return store_file

@@ -402,6 +402,7 @@ async def work(
                     counters.add_downloaded,
                     track=copies.add,
                     preparations=preparations,
+                    read_result=storage.get,
                 ),
                 can_fetch=lambda kind: get_family(means.executors.get(kind)).can_fetch,
             ),

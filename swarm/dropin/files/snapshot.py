@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import itertools
 import marshal
 import os
 import time
@@ -22,7 +21,7 @@ import msgspec
 
 from swarm.code.indexes import get_cache_file, write_cache_file
 from swarm.content.cid import LEAF_BYTES, Link, raw_cid
-from swarm.content.file_archive import read_file
+from swarm.content.file_archive import Stored, build_leaves
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.files.listing import DIRECTORY, Stamp
@@ -42,6 +41,8 @@ __all__: list[str] = []
 _MIN_RUN_BYTES: Final = 32 * 1024
 _MAX_RUNS: Final = 2000
 _HEADER_BYTES: Final = 100
+#: It changes with the way in which runs are cut into leaves.
+_CACHE_FORMAT: Final = 2
 #: A file could change again within the resolution of its times, which is coarse if they are whole seconds.
 _FINE_TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000
@@ -74,7 +75,7 @@ class Snapshot:
         check_size(total_bytes)
         self.decisions: Final[dict[str, Decision]] = {}
         self._runs: Final[list[tuple[_Run, _Blocks]]] = []
-        file = get_cache_file("snapshots", list(roots))
+        file = get_cache_file("snapshots", [_CACHE_FORMAT, *roots])
         cached = _read_cache(file)
         current = {}
         done_bytes = 0
@@ -173,18 +174,8 @@ def _read_blocks(run: _Run, decisions: Mapping[str, Decision]) -> _Blocks:
 
 def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes]:
     """Yield a run's part of the archive. A large file keeps its leaves if only its name or time changes."""
-    leaf = bytearray()
-    for index, (path, stamp) in enumerate(run):
-        if index in decisions and not decisions[index].is_sent:
-            continue
-        content = read_file(path, 0, stamp.size_bytes) if stamp.size_bytes else ()
-        for piece in itertools.chain([stamp.build_entry(path).encode()], content):
-            if len(leaf) + len(piece) > LEAF_BYTES:
-                yield bytes(leaf)
-                leaf.clear()
-            leaf += piece
-    if leaf:
-        yield bytes(leaf)
+    sent = (file for index, file in enumerate(run) if index not in decisions or decisions[index].is_sent)
+    return build_leaves(Stored(stamp.build_entry(path), path) for path, stamp in sent)
 
 
 def _read_cache(file: Path) -> dict[str, _Blocks]:

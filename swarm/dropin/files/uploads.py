@@ -38,6 +38,15 @@ def upload_pickle(client: Client, job: JobId, data: bytes) -> ContentRef:
     return upload_leaves(client, job, leaves, read_missing, lambda *_: None)
 
 
+def upload_archive(client: Client, job: JobId, leaves: Sequence[bytes]) -> ContentRef:
+    """Upload an archive whose leaves are in memory."""
+    if len(leaves) == 1:
+        return client.upload_input(job, leaves[0])
+    links = [Link(raw_cid(leaf), len(leaf)) for leaf in leaves]
+    blocks = {link.cid: leaf for link, leaf in zip(links, leaves, strict=True)}
+    return upload_leaves(client, job, links, lambda missing: ((cid, blocks[cid]) for cid in missing), lambda *_: None)
+
+
 def upload_leaves(
     client: Client,
     job: JobId,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import os
 import sys
 import time
@@ -12,11 +11,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.content.call_values import InputFile
-from swarm.content.file_archive import Action, Entry, Stored
+from swarm.content.file_archive import Action, Entry, Stored, build_leaves
 from swarm.content.manifest import ContentRef
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.snapshot import Snapshot, decide_files
 from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.files.uploads import upload_archive
 from swarm.dropin.notices import MAX_LISTED, NOTICES
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
@@ -88,26 +88,28 @@ class Sender:
         if size_bytes + sum(update.size_bytes for update in self._updates) > _MAX_UPDATED_BYTES:
             return False
         try:
-            data = self._pack(paths)
+            leaves = self._pack(paths)
         except OSError:  # a file has changed again
             return False
-        source: bytes | InputFile = data
-        if len(data) > _MAX_INLINE_BYTES:
-            ref = self._run.client.upload_input(self._run.job, data)
+        source: bytes | InputFile
+        if sum(map(len, leaves)) > _MAX_INLINE_BYTES:
+            ref = upload_archive(self._run.client, self._run.job, leaves)
             source = InputFile(cid=ref.cid, size_bytes=ref.size_bytes, name="update")
+        else:
+            source = b"".join(leaves)
         self._updates.append(_Update(paths, size_bytes, source))
         return True
 
-    def _pack(self, paths: Collection[str]) -> bytes:
+    def _pack(self, paths: Collection[str]) -> list[bytes]:
         stamps = {path: self._tracker.stamps[path] for path in paths if path in self._tracker.stamps}
         decisions = decide_files(stamps, self._tracker.layout.shared, list_secrets())
         self._announce_decisions(decisions)
         sent = stamps.keys() - _list_withheld(decisions)
-        archive = io.BytesIO()
+        entries = []
         for path in sorted(paths):
             entry = stamps[path].build_entry(path) if path in sent else Entry(os.fsencode(path), Action.DELETE)
-            Stored(entry, path).write_to(archive)
-        return archive.getvalue()
+            entries.append(Stored(entry, path))
+        return list(build_leaves(entries))
 
     def _send_snapshot(self) -> ContentRef:
         tracker = self._tracker

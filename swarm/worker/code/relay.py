@@ -15,6 +15,7 @@ from msgspec.structs import asdict, replace
 
 from swarm.content.call_reports import decode_report, encode_report
 from swarm.content.cid import LEAF_BYTES, raw_cid
+from swarm.content.file_archive import list_cuts
 from swarm.content.manifest import MAX_OUTPUT_BLOCKS, Relayed, RelayedOutput
 from swarm.content.transcripts import MAX_PIECE_BYTES, Channel, NewOutput, Piece, Transcript
 from swarm.errors import ApiError, ApiUnreachable
@@ -89,8 +90,11 @@ class Relay:
         """Store the archive of the changes to the shared files."""
         max_bytes = MAX_OUTPUT_BLOCKS * LEAF_BYTES if has_failed else MAX_INLINE_BYTES
         data = await trio.to_thread.run_sync(_read_if_small, archive, max_bytes)
-        if not has_failed:
-            self._changes = Relayed(content=await tools.store_file(archive)) if data is None else Relayed(inline=data)
+        if not has_failed and data is None:
+            cuts = await trio.to_thread.run_sync(list_cuts, archive)
+            self._changes = Relayed(content=await tools.store_file(archive, cuts=cuts))
+        elif not has_failed and data is not None:
+            self._changes = Relayed(inline=data)
         elif data is None:
             self._changes = Relayed(problem=f"a call that raises can return at most {format_bytes(max_bytes)}")
         else:

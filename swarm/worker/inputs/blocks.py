@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import Final
 
 import attrs
 import trio
@@ -16,6 +17,9 @@ from swarm.errors import MalformedInput
 from swarm.model import Cid
 
 __all__: list[str] = []
+
+#: Switching to a thread costs more than copying a small leaf.
+_COPIED_LEAVES: Final = 64
 
 
 @attrs.define
@@ -76,9 +80,16 @@ class BlockFile:
 
     async def copy_from(self, other: BlockFile) -> None:
         """Take the missing leaves that another file has, such as an earlier version of this one."""
-        for cid in other.leaves.keys() & self.missing:
-            if (data := await other.read(cid)) is not None:
-                await self.write(cid, data)
+        cids = [cid for cid in self.leaves if cid in self.missing and cid in other.leaves and cid not in other.missing]
+        for start in range(0, len(cids), _COPIED_LEAVES):
+            copied = await trio.to_thread.run_sync(self._copy, other, cids[start : start + _COPIED_LEAVES])
+            self.missing.difference_update(copied)
+
+    def list_links(self) -> list[Link]:
+        """Return the leaves that form the file, with repetitions, apart from empty ones."""
+        leaves = ((cid, leaf) for cid, leaf in self.leaves.items() if leaf.size_bytes)
+        links = {offset: Link(cid, leaf.size_bytes) for cid, leaf in leaves for offset in leaf.offsets}
+        return [links[offset] for offset in sorted(links)]
 
     async def read(self, cid: Cid) -> bytes | None:
         """Return a leaf, or None if it is missing or damaged."""
@@ -98,6 +109,15 @@ class BlockFile:
             raise MalformedInput(f"{cid} has {len(data)} bytes, but {leaf.size_bytes} were declared")
         await trio.to_thread.run_sync(self._write, data, leaf.offsets)
         self.missing.discard(cid)
+
+    def _copy(self, other: BlockFile, cids: list[Cid]) -> list[Cid]:
+        copied = []
+        for cid in cids:
+            data = other._read(cid, other.leaves[cid].offsets[:1])
+            if data is not None and len(data) == self.leaves[cid].size_bytes:
+                self._write(data, self.leaves[cid].offsets)
+                copied.append(cid)
+        return copied
 
     def _read(self, cid: Cid, offsets: list[int]) -> bytes | None:
         """Return a leaf if it is intact at all of these offsets."""

@@ -7,6 +7,7 @@ A file is verified against its CID when this process first uses it, and again wh
 has changed. Only the blocks that are missing or damaged are then downloaded.
 
 The archive of a directory is unpacked in ``trees/`` when this process first uses it. The archive is kept for peers.
+A snapshot of shared files takes over the tree of an earlier version that no call is using, and changes what differs.
 
 A workspace is a directory that the worker fills itself, such as an environment. It is evicted like an input.
 """
@@ -27,6 +28,7 @@ import trio
 
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.cid import parse_cid
+from swarm.content.file_archive import is_file_archive
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
@@ -36,6 +38,7 @@ from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
+from swarm.worker.inputs.snapshots import Snapshot
 from swarm.worker.inputs.trees import Tree, backdate, delete_tree, measure_directory, measure_tree
 
 __all__: list[str] = []
@@ -77,6 +80,9 @@ class _Entry:
     #: The space that the tree needs, once that is known, and the space that has been reserved for it.
     tree_bytes: int = 0
     reserved_bytes: int = 0
+    #: The senders of the code that has used the tree. None stands for a task without code.
+    senders: set[str | None] = attrs.field(factory=set)
+    has_donated: bool = False
 
     @property
     def data(self) -> Path:
@@ -171,9 +177,15 @@ class InputCache:
 
     @contextlib.asynccontextmanager
     async def open(
-        self, source: RootSource, name: str, download: Download, *, is_directory: bool = False
+        self,
+        source: RootSource,
+        name: str,
+        download: Download,
+        *,
+        is_directory: bool = False,
+        sender: str | None = None,
     ) -> AsyncIterator[Path]:
-        """Yield a read-only path to an input, downloading it if necessary.
+        """Yield a read-only path to an input, downloading it if necessary. ``sender`` is that of the task's code.
 
         Raises:
             TaskFailed: The input is unavailable or too large, or it was modified while it was open.
@@ -187,7 +199,7 @@ class InputCache:
                 stack.callback(self._release, entry)
                 path = await _prepare(entry, source, name, download)
                 stamp = entry.stamp
-                tree = await self._unpack(entry, name) if is_directory else None
+                tree = await self._unpack(entry, name, sender) if is_directory else None
                 opened = path if tree is None else tree.link(name)
             except PeerError as exc:
                 raise TaskFailed(INPUT_UNAVAILABLE, f"the input {name} is invalid: {exc}", retryable=False) from exc
@@ -260,29 +272,78 @@ class InputCache:
             self._use(ref.cid)
             return entry
 
-    async def _unpack(self, entry: _Entry, name: str) -> Tree:
+    async def _unpack(self, entry: _Entry, name: str, sender: str | None) -> Tree:
         """Return the intact tree of a verified archive."""
         async with entry.lock:
+            entry.senders.add(sender)
             if entry.tree is not None and not await trio.to_thread.run_sync(entry.tree.is_modified):
                 return entry.tree
             entry.tree = None
             await trio.to_thread.run_sync(delete_tree, entry.trees)
-            if not entry.reserved_bytes:
-                await self._reserve_tree(entry)
+            path = entry.trees / name
+            snapshot = earlier = None
             try:
-                tree = entry.tree = await trio.to_thread.run_sync(Tree, entry.data, entry.trees / name)
+                if is_file_archive(entry.data):
+                    snapshot, earlier = await self._begin_snapshot(entry, path)
+                else:
+                    entry.tree_bytes = await trio.to_thread.run_sync(measure_tree, entry.data)
+                await self._reserve_tree(entry)
+                tree = entry.tree = await trio.to_thread.run_sync(Tree, entry.data, path, snapshot, earlier)
             except OSError:
                 await trio.to_thread.run_sync(delete_tree, entry.trees)
                 raise
             return tree
 
+    async def _begin_snapshot(self, entry: _Entry, path: Path) -> tuple[Snapshot, Snapshot | None]:
+        """Read a snapshot. If an earlier version's tree can be moved to a path, return that version too."""
+        assert entry.file is not None  # noqa: S101 -- it has been verified
+        leaves = entry.file.list_links()
+        _, earlier = self._choose_donor(entry)
+        snapshot = await trio.to_thread.run_sync(Snapshot, entry.data, leaves, earlier)
+        entry.tree_bytes = snapshot.size_bytes
+        self.check_size(entry.size_bytes + entry.tree_bytes)
+        async with self._admitting:  # no task can open the donor meanwhile
+            donor, earlier = self._choose_donor(entry)
+            if donor is None or donor.tree is None or earlier is None:
+                return snapshot, None
+            old_path = donor.tree.path
+            donor.tree = None
+            donor.has_donated = True
+            if self.holders is not None:
+                await self.holders.vacate(donor.trees)
+            is_moved = await trio.to_thread.run_sync(_move_tree, old_path, path, earlier, snapshot)
+            entry.reserved_bytes += donor.reserved_bytes
+            donor.reserved_bytes = 0
+        return snapshot, earlier if is_moved else None
+
+    def _choose_donor(self, entry: _Entry) -> tuple[_Entry, Snapshot] | tuple[None, None]:
+        """Return the requester's unused snapshot that saves the most work, if it keeps more files than it loses.
+
+        An entry that has donated its tree, and is needed again, takes none. Two programs would otherwise take turns.
+        """
+        if entry.file is None or entry.has_donated or None in entry.senders:
+            return None, None
+        busy = self._list_held(is_idle=False)
+        best: tuple[_Entry, Snapshot] | tuple[None, None] = None, None
+        best_bytes = 0
+        for key, other in self._entries.items():
+            snapshot = None if other.tree is None else other.tree.snapshot
+            if snapshot is None or other.senders != entry.senders or other.users or key in busy:
+                continue
+            saved_bytes = 2 * snapshot.measure_kept(entry.file.leaves) - snapshot.size_bytes
+            if saved_bytes > best_bytes and other.stamp == _read_stamp(other.data):
+                best = other, snapshot
+                best_bytes = saved_bytes
+        return best
+
     async def _reserve_tree(self, entry: _Entry) -> None:
-        entry.tree_bytes = await trio.to_thread.run_sync(measure_tree, entry.data)
         self.check_size(entry.size_bytes + entry.tree_bytes)
         async with self._admitting:
-            await self._make_room(entry.tree_bytes, kept_bytes=entry.size_bytes)
+            added_bytes = entry.tree_bytes - entry.reserved_bytes
+            if added_bytes > 0:
+                await self._make_room(added_bytes, kept_bytes=entry.size_bytes + entry.reserved_bytes)
             entry.reserved_bytes = entry.tree_bytes
-            self.total_bytes += entry.reserved_bytes
+            self.total_bytes += added_bytes
 
     def _use(self, key: str) -> None:
         self._entries.move_to_end(key)
@@ -370,6 +431,19 @@ async def _complete(entry: _Entry, source: RootSource, download: Download) -> No
     entry.data.chmod(0o400)
     backdate(entry.data)
     entry.stamp = _read_stamp(entry.data)
+
+
+def _move_tree(source: Path, target: Path, earlier: Snapshot, later: Snapshot) -> bool:
+    """Move what two snapshots share to another path, and delete the rest. Return False if the tree is damaged."""
+    try:
+        earlier.prune(source, later)
+        target.parent.mkdir(exist_ok=True)
+        source.rename(target)
+    except OSError:
+        return False
+    finally:
+        delete_tree(source.parent)
+    return True
 
 
 def _delete_entry(directory: Path) -> None:

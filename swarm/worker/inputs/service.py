@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
@@ -59,6 +59,7 @@ class Inputs:
         traffic: The owner's limits on downloads, if any.
         on_received: Called with the size of each leaf that is downloaded.
         track: Records that a job uses an input.
+        read_result: Returns a block of the worker's own results, if it has that.
     """
 
     def __init__(
@@ -71,7 +72,9 @@ class Inputs:
         *,
         track: Callable[[JobId, list[Cid]], None] = lambda _job, _cids: None,
         preparations: Preparations | None = None,
+        read_result: Callable[[Cid], Awaitable[bytes | None]] | None = None,
     ) -> None:
+        self._read_result = read_result
         self._preparations = preparations or Preparations()
         self._track = track
         self._on_received = on_received
@@ -94,7 +97,8 @@ class Inputs:
         source = RootSource(self._api, task.id, ref, self._requests)
         if ref.size_bytes > LEAF_BYTES or ref.cid in self._cache:  # otherwise, downloading its only block is the check
             await self._approve(task.job, source)
-        async with self._cache.open(source, name, self._download, is_directory=is_directory) as path:
+        sender = task.code_sender
+        async with self._cache.open(source, name, self._download, is_directory=is_directory, sender=sender) as path:
             await self._approve(task.job, source)
             yield path
 
@@ -125,7 +129,14 @@ class Inputs:
         if len(file.leaves) > 1:
             for other in self._cache.list_files():
                 await file.copy_from(other)
+            await self._copy_results(file)
         if file.missing:
             job = get_activity().presence.job
             with self._preparations.track(Progress(FILES, {job} if job else set())):
                 await Download(file, source, self._get_peers, self._traffic, self._on_received).run()
+
+    async def _copy_results(self, file: BlockFile) -> None:
+        """Take the leaves that this worker has produced. The root has confirmed that the requester has them too."""
+        for cid in list(file.missing):
+            if self._read_result is not None and (block := await self._read_result(cid)) is not None:
+                await file.write(cid, block)

@@ -7,14 +7,12 @@ import math
 import os
 import shutil
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from swarm.content.cid import LEAF_BYTES
-from swarm.content.file_archive import MAX_MEMBERS, Action, Stored, is_file_archive, read_archive, write_file
 from swarm.content.trees import Member, measure_member, read_members
-from swarm.errors import MalformedInput
+from swarm.worker.inputs.snapshots import Snapshot
 
 __all__: list[str] = []
 
@@ -33,17 +31,13 @@ def backdate(path: Path | bytes) -> None:
 
 
 def measure_tree(archive: Path) -> int:
-    """Validate an archive, and return the disk space that it takes when unpacked.
+    """Validate a directory's archive, and return the disk space that it takes when unpacked.
 
     Raises:
         MalformedInput: The archive is invalid.
     """
     with archive.open("rb") as file:
-        if is_file_archive(archive):
-            sizes = (0 if stored is None else stored.entry.size_bytes for _, stored in _read_snapshot(file))
-        else:
-            sizes = (member.size_bytes for member in read_members(file))
-        return measure_member(0) + sum(map(measure_member, sizes))
+        return measure_member(0) + sum(measure_member(member.size_bytes) for member in read_members(file))
 
 
 def measure_directory(directory: Path) -> int:
@@ -72,16 +66,23 @@ class Tree:
 
     Permissions do not stop the superuser, so changes are also detected by the sizes and modification times.
 
+    Args:
+        snapshot: The archive's contents, if it has shared files.
+        earlier: See ``Snapshot.unpack``.
+
     Raises:
         MalformedInput: The archive is invalid.
         OSError: The tree cannot be written, or two of its names are equal on this file system.
     """
 
-    def __init__(self, archive: Path, path: Path) -> None:
+    def __init__(
+        self, archive: Path, path: Path, snapshot: Snapshot | None = None, earlier: Snapshot | None = None
+    ) -> None:
         self.path = path
+        self.snapshot: Final = snapshot
         self._is_modified = False
-        if is_file_archive(archive):
-            _unpack_snapshot(archive, path)
+        if snapshot is not None:
+            snapshot.unpack(path, earlier)
             self._check_at = math.inf  # only sandboxes see it, and they cannot write to it
         else:
             self._member_count = _unpack(archive, path)
@@ -129,35 +130,6 @@ def _unpack(archive: Path, directory: Path) -> int:
     for path in directories:
         os.chmod(path, 0o500)
     return count
-
-
-def _unpack_snapshot(archive: Path, directory: Path) -> None:
-    directory.mkdir(parents=True)
-    with archive.open("rb") as file:
-        for path, stored in _read_snapshot(file):
-            if stored is None:
-                os.mkdir(f"{directory}{path}")
-            else:
-                write_file(stored, f"{directory}{path}")
-
-
-def _read_snapshot(archive: BinaryIO) -> Iterator[tuple[str, Stored | None]]:
-    """Yield the path of each file with its entry, after that of each new directory with None."""
-    directories = {"/"}
-    for stored in read_archive(archive, MAX_MEMBERS):
-        path = stored.entry.path
-        is_file = stored.entry.action is Action.FILE
-        parent = os.path.dirname(path) if is_file else path
-        new = []
-        while parent not in directories:
-            directories.add(parent)
-            new.append(parent)
-            parent = os.path.dirname(parent)
-        if len(directories) > MAX_MEMBERS:
-            raise MalformedInput(f"there are more than {MAX_MEMBERS:,} directories")
-        yield from ((directory, None) for directory in reversed(new))
-        if is_file:
-            yield path, stored
 
 
 def _write_file(archive: BinaryIO, member: Member, path: bytes) -> None:

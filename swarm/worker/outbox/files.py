@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -21,8 +22,8 @@ __all__: list[str] = []
 _NO_ROOM_HINT: Final = "free some disk space on the worker, or raise its --max-disk"
 
 
-async def store_file(storage: Storage, fence: int, path: Path) -> ContentRef:
-    """Store and pin a file in constant memory.
+async def store_file(storage: Storage, fence: int, path: Path, *, cuts: Sequence[int] = ()) -> ContentRef:
+    """Store and pin a file in constant memory. A leaf ends at each of the offsets in ``cuts``.
 
     Raises:
         TaskFailed: The file is unreadable or too large, or it changed. A lack of space also fails the attempt, because
@@ -31,7 +32,7 @@ async def store_file(storage: Storage, fence: int, path: Path) -> ContentRef:
     name = os.fsencode(path.name).decode(errors="backslashreplace")
     try:
         with _open_without_waiting(path) as file:
-            return await _store(storage, fence, file, name)
+            return await _store(storage, fence, file, name, cuts)
     except StoreFull as exc:
         detail = f"this worker ran out of space for the file {name}; {_NO_ROOM_HINT}"
         raise TaskFailed(Reason.TOO_LARGE, detail, retryable=True) from exc
@@ -45,13 +46,17 @@ def _open_without_waiting(path: Path) -> BinaryIO:
     return open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK))
 
 
-async def _store(storage: Storage, fence: int, file: BinaryIO, name: str) -> ContentRef:
+async def _store(storage: Storage, fence: int, file: BinaryIO, name: str, cuts: Sequence[int]) -> ContentRef:
     before = os.fstat(file.fileno())
     if not stat.S_ISREG(before.st_mode):
         raise TaskFailed(Reason.EXECUTOR_ERROR, f"{name} is not a regular file", retryable=False)
     _check_size(name, before.st_size, storage.measure_room(fence))
     writer = storage.open_writer(fence, lambda _: None)
-    for _ in range(before.st_size // PIECE_BYTES + 1):
+    for cut in cuts:
+        for offset in range(file.tell(), min(cut, before.st_size), PIECE_BYTES):
+            piece = await trio.to_thread.run_sync(file.read, min(PIECE_BYTES, cut - offset))
+            await writer.write(piece, ends_leaf=cut - offset <= PIECE_BYTES)
+    for _ in range((before.st_size - file.tell()) // PIECE_BYTES + 1):
         await writer.write(await trio.to_thread.run_sync(file.read, PIECE_BYTES))
     ref = await writer.finish()
     after = os.fstat(file.fileno())

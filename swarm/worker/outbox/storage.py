@@ -64,11 +64,12 @@ class FileWriter:
         self._builder = FileBuilder()
         self._size_bytes = 0
 
-    async def write(self, data: bytes) -> None:
+    async def write(self, data: bytes, *, ends_leaf: bool = False) -> None:
         """Store the next piece."""
         self._size_bytes += len(data)
         self._check_size(self._size_bytes)
-        await self._save(await trio.to_thread.run_sync(_compress_blocks, self._builder.feed(data)))
+        blocks = itertools.chain(self._builder.feed(data), self._builder.cut() if ends_leaf else ())
+        await self._save(await trio.to_thread.run_sync(_compress_blocks, blocks))
 
     async def finish(self) -> ContentRef:
         """Store the remaining blocks, and return the reference to the content."""

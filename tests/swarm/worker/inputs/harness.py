@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from swarm.content.cid import LEAF_BYTES, build, is_raw
+from swarm.content.cid import LEAF_BYTES, Link, build, is_raw, link_leaves, raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.model import Cid
 from swarm.protocol.inputs import Permit, sign_permit
@@ -37,6 +37,7 @@ class Worker:
     """A worker's inputs, and the root that serves them.
 
     Attributes:
+        results: The blocks of the worker's own results.
         sent: The leaves that the root has sent.
         before_leaf: Awaited before the root sends one.
     """
@@ -57,7 +58,8 @@ class Worker:
         )
         self._peer_id = peer_id
         self._blocks: dict[Cid, bytes] = {}
-        self._inputs = Inputs(self, self.cache, lambda: peers, traffic)
+        self.results: dict[Cid, bytes] = {}
+        self._inputs = Inputs(self, self.cache, lambda: peers, traffic, read_result=self._read_result)
 
     def open(
         self, data: bytes, name: str = "model.bin", *, is_directory: bool = False
@@ -65,6 +67,15 @@ class Worker:
         dag = build(data)
         self._blocks.update(dag.blocks)
         return self._inputs.open(TASK, ContentRef(dag.root, len(data)), name, is_directory=is_directory)
+
+    def open_snapshot(self, leaves: list[bytes], sender: str = "alice") -> AbstractAsyncContextManager[Path]:
+        root, nodes = link_leaves(Link(raw_cid(leaf), len(leaf)) for leaf in leaves)
+        self._blocks.update([*nodes, *((raw_cid(leaf), leaf) for leaf in leaves)])
+        task = msgspec.structs.replace(TASK, code_sender=sender)
+        return self._inputs.open(task, ContentRef(root, sum(map(len, leaves))), "files", is_directory=True)
+
+    async def _read_result(self, cid: Cid) -> bytes | None:
+        return self.results.get(cid)
 
     async def use(self, data: bytes) -> Path:
         """Open an input, and check its content."""
