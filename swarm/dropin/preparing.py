@@ -18,6 +18,7 @@ from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
 from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
+from swarm.dropin.lanes.inheritance import Inheritance
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.lanes.pool import PoolSettings
@@ -83,6 +84,7 @@ class Preparer:
 
     def begin(self, program: Globals) -> None:
         self.program = program
+        self._inheritance = Inheritance(self._pool, program)
         self._contexts: dict[tuple[object, ...], Context] = {}
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
@@ -147,7 +149,7 @@ class Preparer:
                 original=invocation if self._own.uses_loky else None,
             )
             calls.append(call)
-            self._pool.recorder.identify(call)
+            self._inheritance.identify(call, invocation[0], sender)
         if series.count:  # the first call also pays for the search for globals
             series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
         return calls, failures
@@ -157,6 +159,7 @@ class Preparer:
         chunk = piece.chunk
         data = b"" if self._own.uses_loky else self._own.pickle_chunk(chunk)
         name = name_function(chunk.get_function())
+        self._inheritance.note_unprepared(name)
         if (context := self._contexts.get((name,))) is None:
             context = self._contexts[name,] = Context(name, None, self.program)
         return Call(

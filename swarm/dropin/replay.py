@@ -120,6 +120,7 @@ class Replay:
         for attempt in call.attempts:
             found = self._find_own(attempt) if is_own_task(attempt.task) else self._find_sent(call, attempt)
             if callable(found):
+                self._recorder.losses.note_reused(call.context.name)
                 return functools.partial(self._read, attempt, found)
             reason = found or reason
         if reason is not None:

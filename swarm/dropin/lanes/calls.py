@@ -175,6 +175,7 @@ class Call:
         size_bytes: The memory that its pickles took when it was submitted.
         map_key: The key of its series.
         key: It is equal for calls that differ only in the files that they see.
+        state: The digests of what it finds in its process. See ``Inheritance``.
         id: It is the same in a resumed run.
         position: That of its files in their history.
         attempts: Its valid tasks in earlier runs, the best first.
@@ -195,6 +196,7 @@ class Call:
     size_bytes: int
     map_key: object
     key: bytes = b""
+    state: bytes = b""
     id: int = 0
     position: int = 0
     attempts: Sequence[Attempt] = ()

@@ -25,7 +25,7 @@ __all__: list[str] = []
 
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
-#: Importing any library may add warning filters and loggers, so those do not count.
+#: The keys of 0.4.0 have these. ``swarm.dropin.lanes.settings`` compares the others.
 _SETTINGS: Final = {
     "zone": "the time zone",
     "decimal": "the context of decimal",
@@ -71,13 +71,18 @@ def list_dependencies(state: State, pool: PoolSettings, settings: Mapping[str, A
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())
     files = set(basis.code)
-    for module in _list_modules(modules):
+    for module in list_imported(modules):
         if module.distribution is None:
             files.add(module.file)
         else:
             values[f"the package {module.distribution.name}"] = module.distribution.version
     values |= {escape_line(show_path(file)): _digest_file(file) for file in files}
     return {name: digest_value(value) for name, value in values.items()} | state.fingerprints
+
+
+def list_imported(names: Iterable[str]) -> list[Module]:
+    """Return some modules, and all that the program's own modules among them import."""
+    return _list_modules(frozenset(names))
 
 
 @functools.cache

@@ -19,7 +19,7 @@ from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, pickle_al
 from swarm.dropin.guest.batches import CHANGED_GLOBALS
 from swarm.dropin.guest.layers import import_submodule, set_global
 from swarm.dropin.lanes.definitions import Definitions, Step
-from swarm.dropin.lanes.fingerprints import read_seeded_state
+from swarm.dropin.lanes.inheritance import list_seeded
 from swarm.dropin.lanes.libraries import Libraries
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.places import OtherMachines
@@ -139,12 +139,13 @@ class Imitation:
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
         earlier = set(self._effects)
+        seeded = list_seeded(self._program, is_fork=self._start_method == "fork")
         for key, function in list(self._program.state.called.items()):
             if key in earlier:
                 continue
             name = name_function(function)
             effects = Effects(function)
-            unseeded = [] if effects.has_seed or initializer.has_seed else sorted(effects.draws & self._list_seeded())
+            unseeded = [] if effects.has_seed or initializer.has_seed else sorted(effects.draws & seeded)
             if self._pool.processes.max_workers == 1:
                 kept = [*map(str, sorted(effects.assigned | effects.changed)), *unseeded]
                 if initializer.has_seed and not effects.has_seed:
@@ -202,22 +203,6 @@ class Imitation:
                     )
                 if is_late:
                     self._refuse(f"a global that earlier calls have assigned ({min(names)})")
-
-    def _list_seeded(self) -> set[str]:
-        """Return the modules whose global generators the own processes would start with a seed."""
-        script = self._program.script
-        if script is None:  # a fork reseeds random, but not NumPy
-            return {"numpy.random"} if self._start_method == "fork" and read_seeded_state() else set()
-        seeded = set()
-        for use in list_module_uses(MAIN):
-            if (
-                use.action is Action.CALL
-                and use.path[-1] == "seed"
-                and not (use.function or script.is_guarded(use.line))
-            ):
-                module, path = use.locate(get_namespace(MAIN))
-                seeded.add(module if path == ("seed",) else "")
-        return seeded
 
     def _list_changed(self) -> Iterator[Layer]:
         """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""

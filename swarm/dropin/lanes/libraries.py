@@ -1,10 +1,10 @@
-"""The sending of what the program has changed in libraries."""
+"""The sending of what the program has changed in libraries, and its comparison between runs."""
 
 from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from swarm.code.packing import Project
@@ -13,9 +13,11 @@ from swarm.dropin.encoding.pickling import MAIN, pickle_alone
 from swarm.dropin.lanes.places import OtherMachines
 from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes
+from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
+from swarm.dropin.pickles.library_values import Address, Description
 from swarm.dropin.pickles.state import Layer, State, is_own
+from swarm.functions.distributions import Distribution
 
 __all__: list[str] = []
 
@@ -39,9 +41,11 @@ class Libraries:
     def take_layer(self, state: State) -> Layer | None:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
         project = self._place.project
-        all_sites = list(list_sites(state.list_loaded(), functools.cache(functools.partial(_is_used, state, project))))
+        all_sites = list(
+            list_sites(state.list_loaded(), functools.cache(functools.partial(is_used, state, project.imported)))
+        )
         sites = [site for site in all_sites if self._is_inherited(site, project)]
-        used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project)
+        used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project.imported)
         changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
         for site in sites:
             if site.target.module in used:
@@ -111,19 +115,31 @@ def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
     return Layer(b"".join(steps.values()), sorted(steps), []) if steps else None
 
 
-def _is_used(state: State, project: Project, module: str) -> bool:
+def find_differing(
+    variables: Sequence[Variable], first: Mapping[Address, Description], second: Mapping[Address, Description]
+) -> Variable | None:
+    """Return a variable that two runs have changed in different ways. One without a description is unchanged."""
+    addresses = tuple(dict.fromkeys(variable.address for variable in variables))
+    try:
+        old, new = (set(list_changes(variables, addresses, one)) for one in (first, second))
+    except ComparisonFailed:
+        return variables[0]
+    return min((change.variable for change in old ^ new), key=str, default=None)
+
+
+def is_used(state: State, imported: Iterable[Distribution], module: str) -> bool:
     """Return whether calls can reach a package, or name a part of the standard library."""
     package = module.partition(".")[0]
     if package in sys.stdlib_module_names:
         return any(one.partition(".")[0].lstrip("_") == package.lstrip("_") for one in state.modules)
-    return bool(_select_used({module}, project))
+    return bool(_select_used({module}, imported))
 
 
-def _select_used(modules: set[str], project: Project) -> set[str]:
+def _select_used(modules: set[str], imported: Iterable[Distribution]) -> set[str]:
     """Return those of some modules that belong to Python, or to a package that the calls can reach."""
     used = {module for module in modules if module.partition(".")[0] in sys.stdlib_module_names}
     if modules - used:
-        required = list_required(project.imported).values()
+        required = list_required(imported).values()
         reachable = {*required, *list_referenced(required)}
         used.update(module for module in modules - used if find_distribution(module) in reachable)
     return used

@@ -26,7 +26,6 @@ from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
-from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.files.installed import send_installed
 from swarm.dropin.files.listing import is_shared
@@ -182,7 +181,7 @@ class OtherMachines(SharedSwarm):
         self._secrets = SecretCheck(named)
         values = list_variables(named, program.environment)
         self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
-        settings = program.settings | {"variables": self.variables.sent, "logging": describe_logging()}
+        settings = program.settings | {"variables": self.variables.sent, "logging": program.logging}
         if withheld := sorted(self.variables.withheld):  # a needless key would change the fingerprints of later steps
             settings["withheld"] = {name: name in self.variables.private for name in withheld}
         return settings

@@ -9,7 +9,7 @@ import os
 import sys
 import textwrap
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
@@ -17,6 +17,7 @@ from typing import Final
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.losses import Losses, describe_repetition
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
@@ -82,6 +83,7 @@ class Recorder:
     def __init__(self, runs: Runs, *, is_resumed: bool) -> None:
         self.runs: Final = runs
         self.is_resumed: Final = is_resumed
+        self.losses: Final = Losses()
         path = runs.journal.path
         self.witness: Final = None if path is None else (bytes(path), STARTED_NS, runs.is_resumed)
         self._position: int | None = None
@@ -108,7 +110,7 @@ class Recorder:
         history.observe(changed, tracker.stamps)
         self._position = history.position
 
-    def identify(self, call: Call) -> None:
+    def identify(self, call: Call, find_objection: Callable[[Attempt], str | None]) -> None:
         """Give a call its key, its ID, its position and its attempts."""
         pieces = (call.context.fingerprint, *(part.fingerprint for part in call.parts), remove_volatile(call.data))
         call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
@@ -120,6 +122,12 @@ class Recorder:
             call.id = next(self.runs.ids)
             return
         call.id = earlier.id
+        objections = {attempt: find_objection(attempt) for attempt in earlier.attempts}
+        if all(objections.values()):
+            explain(str(objections[earlier.attempts[-1]]), call.context.name)
+            self.warn_of_appends(earlier.attempts)
+            return
+        earlier.attempts = [attempt for attempt in earlier.attempts if not objections[attempt]]
         with LOCK:
             changes = {attempt: self._find_change(attempt) for attempt in reversed(earlier.attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
@@ -131,7 +139,10 @@ class Recorder:
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
 
     def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
-        self.runs.journal.add(Sent(task, [(call.key, call.id, call.position) for call in calls]))
+        self.runs.journal.add(
+            Sent(task, [(call.key, call.id, call.position) for call in calls], [call.state for call in calls])
+        )
+        self.losses.note_run(calls[0].context.name)
 
     def record_discarded(self, task: TaskKey) -> None:
         self.runs.journal.add(Discarded(task))
@@ -201,10 +212,7 @@ def _summarize(runs: Runs) -> None:
     names = sorted(map(_show, runs.history.unconfirmed))
     NOTICES.add_names("A run was killed during an append, so check these files for duplicate lines", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
-        NOTICES.add(
-            f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"
-            "Give each call its own seed."
-        )
+        NOTICES.add(describe_repetition(min(_program.generators)))
     if _program.reused:
         NOTICES.add(
             f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."

@@ -98,6 +98,15 @@ class Sender:
         self._is_interrupted = False
         self._initializer: Part | None = None
 
+    @property
+    def state(self) -> State:
+        return self._state
+
+    @property
+    def sends_settings(self) -> bool:
+        """Whether the layers, and so the calls' keys, have the settings of libraries."""
+        return isinstance(self.place, OtherMachines)
+
     def release(self) -> None:
         self._state.release()
         self._imitation = None

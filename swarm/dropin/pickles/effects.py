@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import inspect
 import random
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.state import GENERATOR_TYPES, Global, is_own
-from swarm.dropin.pickles.stores import list_stores
+from swarm.dropin.pickles.stores import list_stores, resolve
 from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
 
 __all__: list[str] = []
 
 _SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
+#: A seed that is computed from one of these names differs between runs.
+_ENTROPY: Final = frozenset({"datetime", "getpid", "os", "secrets", "time", "urandom", "uuid"})
 _METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)
 
 
@@ -28,6 +30,7 @@ class Effects:
         changed: Those that it changes in place, also through their methods or by passing them to a function.
         draws: The modules from whose global generators it draws.
         has_seed: It seeds or creates a generator.
+        seeded: The modules and globals whose generators it gives a seed that is the same in each run.
     """
 
     def __init__(self, function: object) -> None:
@@ -35,6 +38,7 @@ class Effects:
         self.assigned: Final[set[Global]] = set()
         self.changed: Final[set[Global]] = set()
         self.draws: Final[set[str]] = set()
+        self.seeded: Final[set[str]] = set()
         self.has_seed = getattr(function, "__name__", None) in _SEEDING
         visited = set()
         pending = list(list_functions(function))
@@ -45,6 +49,7 @@ class Effects:
                 for use in list_function_uses(function.__code__):
                     pending += list_functions(self._add(use, function.__globals__))
                     self.changed.update(list_passed_changes(use, function.__globals__))
+                self.seeded.update(_list_seeded(list_function_uses(function.__code__), function.__globals__))
 
     def _add(self, use: Use, namespace: Mapping[str, Any]) -> object:
         """Record a use, and return the program's object that it names."""
@@ -76,6 +81,22 @@ def list_passed_changes(use: Use, namespace: Mapping[str, Any]) -> Iterator[Glob
         module, path = store.place
         if store.is_passed and is_own(module):
             yield Global(module, path[0])
+
+
+def find_seeded(function: object) -> str | None:
+    """Return the module whose global generator a function seeds."""
+    modules = (module for module in ("random", "numpy.random") if get_namespace(module).get("seed") is function)
+    return None if function is None else next(modules, None)
+
+
+def _list_seeded(uses: Sequence[Use], namespace: Mapping[str, Any]) -> Iterator[str]:
+    for use in uses:
+        if use.action is Action.CALL and use.path[-1] in _SEEDING and use.sources and not use.sources & _ENTROPY:
+            yield from filter(None, [find_seeded(resolve(use.locate(namespace)))])
+            for other in uses:
+                if other.action is Action.ASSIGN and other.line == use.line:
+                    module, path = other.locate(namespace)
+                    yield str(Global(module, path[0]))
 
 
 def list_functions(value: Any) -> Iterator[FunctionType]:

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.library_options import read_functions
+from swarm.dropin.encoding.logs import describe_logging
 from swarm.dropin.encoding.pickling import MAIN, Pickler
 from swarm.dropin.encoding.settings import read_settings
 from swarm.dropin.guest.layers import add_global
@@ -53,6 +54,7 @@ class Globals:
         lock: Guards that.
         environment: The program's variables.
         settings: Its other settings. Some belong to the thread that creates the pool.
+        logging: Its loggers' levels and handlers.
         handlers: Its handlers of signals.
         option_functions: The options of libraries that are functions.
         digest_s: The time that the digests have taken, which is a measure of the globals' size.
@@ -67,6 +69,7 @@ class Globals:
         self.lock: Final = threading.RLock()
         self.environment: Final = dict(os.environ)
         self.settings: Final = read_settings({})
+        self.logging: Final = describe_logging()
         self.handlers: Final = {one: found for one in signal.Signals if callable(found := signal.getsignal(one))}
         self.option_functions: Final = read_functions() if has_options else {}
         self.script: Script | None = None

@@ -99,8 +99,15 @@ def find_changes(variables: Sequence[Variable], read: Callable[[Callable[[], byt
     if not answer.startswith(library_values.HEADER):
         raise ComparisonFailed
     present = pickle.loads(answer.removeprefix(library_values.HEADER))  # noqa: S301 -- the program's own
+    return list_changes(variables, tuple(present), present)
+
+
+def list_changes(
+    variables: Sequence[Variable], addresses: tuple[Address, ...], present: Mapping[Address, Description]
+) -> list[Change]:
+    """Compare descriptions with those of a new interpreter, which reads some addresses. See ``find_changes``."""
     try:
-        imported = _describe_imported(tuple(present)) if present else {}
+        imported = _describe_imported(addresses) if addresses else {}
     except (OSError, subprocess.SubprocessError) as exc:
         raise ComparisonFailed from exc
     changes: list[Change] = []

@@ -107,12 +107,16 @@ def list_sites(modules: set[str], is_used: Callable[[str], bool]) -> Iterator[Si
 
 
 def list_module_uses(module: str) -> Iterator[Use]:
-    namespace = get_namespace(module)
-    files = [namespace.get("__file__") or COMMAND]
-    if module == MAIN and "get_ipython" in namespace and (shell := namespace["get_ipython"]()):
-        files = list(getattr(shell.compile, "_filename_map", ()))
-    for file in files:
+    for file in list_source_files(module):
         yield from list_file_uses(file)
+
+
+def list_source_files(module: str) -> list[str]:
+    """Return the file of one of the program's modules, or the cells of a notebook."""
+    namespace = get_namespace(module)
+    if module == MAIN and "get_ipython" in namespace and (shell := namespace["get_ipython"]()):
+        return list(getattr(shell.compile, "_filename_map", ()))
+    return [namespace.get("__file__") or COMMAND]
 
 
 def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Site]:

@@ -165,14 +165,17 @@ class State:
         known = {} if self._copies_definitions else self._namespaces[MAIN]
         return Pickled(value, earlier, known, self._inspect, reduce_argument)
 
-    def add_called(self, function: Any) -> None:
+    def add_called(self, function: Any) -> object:
+        """Add a function to ``called``, and return its key."""
         while type(function) is functools.partial:
             function = function.func
         if type(function) is MethodType:
             function = function.__func__
         if not is_definition(function):
             function = type(function)
-        self.called.setdefault(function.__code__ if type(function) is FunctionType else id(function), function)
+        key = function.__code__ if type(function) is FunctionType else id(function)
+        self.called.setdefault(key, function)
+        return key
 
     def list_scanned(self) -> list[FunctionType]:
         """Return the imported functions that calls can reach."""

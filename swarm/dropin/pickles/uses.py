@@ -209,17 +209,18 @@ class _Reader:
         return Use(path, action, line, self._function, is_local=path[0] in self._local)
 
 
-def _parse(file: str) -> ast.Module:
-    source: str | bytes = ""
+def read_source(file: str) -> str | bytes:
     if file == COMMAND and sys.argv[:1] == ["-c"]:
-        source = sys.orig_argv[-len(sys.argv)]
-    else:
-        try:
-            source = Path(file).read_bytes()
-        except (OSError, ValueError):  # a notebook keeps its cells here
-            source = "".join(linecache.getlines(file))
+        return sys.orig_argv[-len(sys.argv)]
+    try:
+        return Path(file).read_bytes()
+    except (OSError, ValueError):  # a notebook keeps its cells here
+        return "".join(linecache.getlines(file))
+
+
+def _parse(file: str) -> ast.Module:
     with contextlib.suppress(SyntaxError, ValueError, RecursionError):
-        return ast.parse(source)
+        return ast.parse(read_source(file))
     return ast.Module([], [])
 
 

@@ -108,11 +108,28 @@ class Defined(_Record, frozen=True):
     dependencies: dict[str, bytes]
 
 
+class Settings(_Record, frozen=True):
+    """The settings that calls inherit: some digests by their description, and a pickle with libraries' variables."""
+
+    digest: bytes
+    values: dict[str, bytes]
+    variables: bytes
+
+
+class Prepares(_Record, frozen=True):
+    """A function whose calls set a global that later calls of another function read."""
+
+    function: str
+    name: str
+
+
 class Sent(_Record, frozen=True):
     """A task, with each call's key, its ID, and the position of the files that it sees."""
 
     task: TaskKey
     calls: list[tuple[bytes, int, int]]
+    #: Each call's ``Call.state``. Version 0.4.0 did not record these.
+    states: list[bytes] = []
 
 
 class Delivered(_Record, frozen=True):
@@ -166,7 +183,9 @@ class Discarded(_Record, frozen=True):
     task: TaskKey
 
 
-Record = Started | Defined | Sent | Delivered | Changed | Opened | Witnessed | Returned | Discarded
+Record = (
+    Started | Defined | Sent | Delivered | Changed | Opened | Witnessed | Returned | Discarded | Settings | Prepares
+)
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 

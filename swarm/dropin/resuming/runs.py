@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
 
+from swarm.code.conda import list_versions
 from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.local_tasks import LocalTasks
@@ -24,8 +25,10 @@ from swarm.dropin.resuming.records import (
     Defined,
     Delivered,
     Discarded,
+    Prepares,
     Record,
     Sent,
+    Settings,
     Started,
     TaskKey,
     Witnessed,
@@ -47,6 +50,7 @@ class Attempt(NamedTuple):
     place: int
     position: int
     run: int
+    state: bytes = b""
 
 
 @attrs.define
@@ -69,6 +73,8 @@ class Runs:
         jobs: Those of the earlier runs.
         delivered: The earlier tasks whose results the program has seen.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
+        settings: Those of all runs, by their digest.
+        preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
     """
 
     def __init__(self, *, is_resumed: bool, is_own: bool, may_be_own: bool) -> None:
@@ -80,10 +86,12 @@ class Runs:
         self.jobs: Final[set[str]] = set()
         self.delivered: Final[set[TaskKey]] = set()
         self.changed_packages: Final[list[str | None]] = []
+        self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
+        self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
         #: Equal calls have the same key, and each keeps its own result. The first to be submitted is last.
         self._calls: Final[dict[bytes, list[EarlierCall]]] = {}
         self._definitions: Final[dict[str, list[Mapping[str, bytes]]]] = collections.defaultdict(list)
-        packages = {name: distribution.version for name, distribution in list_installed().items()}
+        packages = {name: distribution.version for name, distribution in list_installed().items()} | list_versions()
         self._load(packages)
         self.is_own = may_be_own and (self.is_own if self.has_calls else is_own)
         run = len(self.changed_packages)
@@ -127,7 +135,9 @@ class Runs:
             elif isinstance(record, Sent) and record.task not in discarded:
                 self.jobs.add(record.task[0])
                 for place, (key, call, position) in enumerate(record.calls):
-                    attempt = Attempt(record.task, place, position, len(self.changed_packages) - 1)
+                    attempt = Attempt(
+                        record.task, place, position, len(self.changed_packages) - 1, *record.states[place : place + 1]
+                    )
                     calls.setdefault((call, key), EarlierCall(call)).attempts.append(attempt)
         self.jobs.difference_update([job for job in self.jobs if job.startswith(OWN_PREFIX)])
         for call, key in sorted(calls, reverse=True):

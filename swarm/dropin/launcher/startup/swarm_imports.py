@@ -18,6 +18,7 @@ __all__: list[str] = []
 #: The modules that the drop-ins may import while the program runs, directly or through ``loading.load``.
 LATE_MODULES = (
     "swarm.dropin.guest.runner",
+    "swarm.dropin.lanes.libraries",
     "swarm.dropin.lanes.sampler",
     "swarm.dropin.lanes.sending",
     "swarm.dropin.launcher.commands",

@@ -1,0 +1,183 @@
+"""What a call finds in its process: the program's settings, and the state that the pool's earlier calls have left.
+
+Journals of 0.4.0 lack both, so they are not part of a call's key. Each attempt has their digests instead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import itertools
+import os
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+import attrs
+
+from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.lanes.calls import Call
+from swarm.dropin.lanes.fingerprints import read_seeded_state
+from swarm.dropin.lanes.losses import describe_loss, describe_repetition
+from swarm.dropin.lanes.names import unwrap_partial
+from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.lanes.recorder import digest_value
+from swarm.dropin.lanes.settings import DIGEST_BYTES, describe_settings, find_difference
+from swarm.dropin.pickles.effects import Effects, find_seeded
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.library_sites import list_module_uses
+from swarm.dropin.pickles.uses import Action, get_namespace
+from swarm.dropin.resuming.records import Prepares, Settings
+from swarm.dropin.resuming.runs import Attempt
+
+if TYPE_CHECKING:
+    from swarm.dropin.lanes.sending import Sender
+
+__all__: list[str] = []
+
+
+@attrs.define(eq=False)
+class _Function:
+    """A function of a pool's calls.
+
+    Attributes:
+        key: Its key in ``State.called``.
+        history: The digest of its calls so far.
+        is_reused: Some of those may not have run.
+        sources: The functions that set what it reads, each with such a global.
+    """
+
+    name: str
+    key: object
+    history: bytes = b""
+    is_reused: bool = False
+    effects: Effects | None = None
+    sources: dict[_Function, str] = attrs.field(factory=dict)
+
+
+class Inheritance:
+    """The state for the calls that see one version of the program's globals."""
+
+    def __init__(self, pool: PoolSettings, program: Globals) -> None:
+        self._pool: Final = pool
+        self._program: Final = program
+        self._runs: Final = pool.recorder.runs
+        #: joblib's calls get no settings of libraries, and new copies of the script's globals.
+        self._is_loky: Final = pool.processes.context is None
+        self._is_serial: Final = pool.processes.max_workers == 1
+        self._functions: Final[dict[object, _Function]] = {}
+        self._preparing: Final[set[_Function]] = set()
+        self._settings = Settings(b"", {}, b"")
+        self._measure: tuple[int, bool] | None = None
+        #: The difference from the settings of earlier runs, by their digest.
+        self._differences: Final[dict[bytes, str | None]] = {}
+
+    def identify(self, call: Call, callee: object, sender: Sender | None) -> None:
+        """Give a call its key, and those of its attempts that had the same state."""
+        with self._program.lock:
+            function = self._find_function(call.context.name, callee)
+            self._update_settings(sender)
+        call.state = self._settings.digest + self._digest_sources(function)
+        self._pool.recorder.identify(call, functools.partial(self._find_objection, call, function))
+        function.history = hashlib.sha256(function.history + call.key + call.state[DIGEST_BYTES:]).digest()
+        function.is_reused |= bool(call.attempts)
+
+    def note_unprepared(self, name: str) -> None:
+        """Note calls whose arguments are not known."""
+        for function in self._functions.values():
+            if function.name == name:
+                function.history = os.urandom(DIGEST_BYTES)
+
+    def _update_settings(self, sender: Sender | None) -> None:
+        state = self._program.state if sender is None else sender.state
+        has_libraries = not self._is_loky and (sender is None or not sender.sends_settings)
+        if self._measure != (len(state.modules), has_libraries):
+            self._settings = describe_settings(self._program, state, has_libraries=has_libraries)
+            self._measure = len(state.modules), has_libraries
+            self._differences.clear()
+            if self._runs.settings.setdefault(self._settings.digest, self._settings) is self._settings:
+                self._runs.journal.add(self._settings)
+
+    def _digest_sources(self, function: _Function) -> bytes:
+        """Return the digest of the earlier calls whose state a function's next call reads, if there are any."""
+        histories = []
+        for source, name in function.sources.items():
+            if source is function:
+                histories.append(source.history)
+            elif source.history:
+                if source not in self._preparing:
+                    self._preparing.add(source)
+                    self._runs.journal.add(Prepares(source.name, name))
+                # A result that has lacked the state must not pass for one that had it.
+                histories.append(os.urandom(DIGEST_BYTES) if source.is_reused else source.history)
+        return digest_value(histories)[:DIGEST_BYTES] if histories else b""
+
+    def _find_objection(self, call: Call, function: _Function, attempt: Attempt) -> str | None:
+        if function.name in self._runs.preparing:
+            return f"they set {self._runs.preparing[function.name]} for later calls"
+        if attempt.state in (b"", call.state):
+            return None
+        if attempt.state[DIGEST_BYTES:] != call.state[DIGEST_BYTES:]:
+            return f"the earlier calls that set {min(function.sources.values(), default='their globals')} have changed"
+        digest = attempt.state[:DIGEST_BYTES]
+        if digest not in self._differences:
+            self._differences[digest] = find_difference(self._runs.settings[digest], self._settings, self._program)
+        return self._differences[digest] and f"{self._differences[digest]} has changed"
+
+    def _find_function(self, name: str, callee: object) -> _Function:
+        key = self._program.state.add_called(callee)
+        if key not in self._functions:
+            self._functions[key] = _Function(name, key)
+            # Reading the source takes time, and most pools have one function and no earlier results.
+            is_needed = len(self._functions) > 1 or self._is_serial or self._pool.recorder.is_resumed
+            if is_needed and not self._is_loky:
+                with contextlib.suppress(Exception):  # the program's objects may raise anything
+                    effects = {one: self._get_effects(one) for one in self._functions.values()}
+                    self._find_sources(effects)
+                    self._find_seeded_draws(effects)
+        return self._functions[key]
+
+    def _get_effects(self, function: _Function) -> Effects:
+        if function.effects is None:
+            function.effects = Effects(self._program.state.called[function.key])
+        return function.effects
+
+    def _find_sources(self, effects: Mapping[_Function, Effects]) -> None:
+        """Find the globals that calls leave for later ones."""
+        for (reader, own), (writer, other) in itertools.product(effects.items(), repeat=2):
+            # In several processes, a global that a function also writes can only be a cache.
+            read = own.read | own.changed if self._is_serial else own.read - own.assigned - own.changed
+            if names := read & (other.assigned | other.changed):
+                name = reader.sources[writer] = str(min(names))
+                self._pool.recorder.losses.add(writer.name, reader.name, describe_loss(writer.name, reader.name, name))
+
+    def _find_seeded_draws(self, effects: Mapping[_Function, Effects]) -> None:
+        """Find the functions that continue the numbers of a generator whose seed is set once."""
+        processes = self._pool.processes
+        function = unwrap_partial(processes.initializer)
+        initializer = Effects(function)
+        seeded = initializer.seeded.union(*(one.seeded for one in effects.values()))
+        if processes.initargs and (module := find_seeded(function)):
+            seeded.add(module)
+        if not initializer.has_seed:
+            is_fork = processes.context is not None and processes.context.get_start_method() == "fork"
+            seeded |= list_seeded(self._program, is_fork=is_fork)
+        draws = {
+            one.name: seeded & {*own.draws, *map(str, own.read)} for one, own in effects.items() if not own.has_seed
+        }
+        for first, second in itertools.product(draws, repeat=2):
+            for generator in draws[first] & draws[second]:
+                self._pool.recorder.losses.add(first, second, describe_repetition(generator))
+
+
+def list_seeded(program: Globals, *, is_fork: bool) -> set[str]:
+    """Return the modules whose global generators the own processes would start with a seed."""
+    script = program.script
+    if script is None:  # a fork reseeds random, but not NumPy
+        return {"numpy.random"} if is_fork and read_seeded_state() else set()
+    seeded = set()
+    for use in list_module_uses(MAIN):
+        if use.action is Action.CALL and use.path[-1] == "seed" and not (use.function or script.is_guarded(use.line)):
+            module, path = use.locate(get_namespace(MAIN))
+            seeded.add(module if path == ("seed",) else "")
+    return seeded

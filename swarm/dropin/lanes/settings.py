@@ -1,0 +1,148 @@
+"""The settings that calls inherit from the program: those of libraries, of warnings and of logging.
+
+They are found as for workers. Only a new interpreter could tell which values the program has changed, and starting one
+is slow. A run therefore records digests of the present values, and asks one only if they differ from an earlier run's.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import os
+import pickle
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.lanes.fingerprints import list_imported
+from swarm.dropin.lanes.recorder import digest_value
+from swarm.dropin.loading import load
+from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.library_sites import Variable, list_sites, list_source_files
+from swarm.dropin.pickles.library_values import HEADER, Address, Description, describe_variables
+from swarm.dropin.pickles.state import State
+from swarm.dropin.pickles.uses import read_source
+from swarm.dropin.resuming.records import Settings
+
+__all__: list[str] = []
+
+DIGEST_BYTES: Final = 8
+
+
+def describe_settings(program: Globals, state: State, *, has_libraries: bool) -> Settings:
+    """Return the settings for the calls that a state has pickled so far."""
+    sources = {module: _read_module(tuple(list_source_files(module))) for module in (MAIN, *state.list_loaded())}
+    packages = _list_packages(state)
+    values: dict[str, object] = {
+        "a warning filter": (sys.warnoptions, list(_select_filters(program.settings["warnings"], sources.values()))),
+        "a log level": _select_levels(program.logging, sources, packages),
+    }
+    variables: list[Variable] = []
+    descriptions: Mapping[Address, Description] | None = {}
+    try:
+        if has_libraries:
+            sites = list_sites(state.list_loaded(), lambda module: module.partition(".")[0].lstrip("_") in packages)
+            variables = list(dict.fromkeys(variable for site in sites for variable in site.variables))
+            descriptions = _describe(program, variables, sources)
+    except Exception:  # noqa: BLE001 -- the program's objects may raise anything
+        descriptions = None
+    if descriptions is None:  # any edit may have changed one
+        values["the program's source"] = sorted(sources.items()), sys.argv
+        descriptions = {}
+    digests = {name: digest_value(value) for name, value in values.items()}
+    described = [(tuple(one), descriptions[one.address]) for one in variables if one.address in descriptions]
+    digest = digest_value((digests, described))[:DIGEST_BYTES]
+    return Settings(digest, digests, pickle.dumps(described))
+
+
+def find_difference(old: Settings, new: Settings, program: Globals) -> str | None:
+    """Describe a setting that calls can use, and that an earlier run had with another value."""
+    if names := {name for name, _ in old.values.items() ^ new.values.items()}:
+        return min(names)
+    libraries = load("swarm.dropin.lanes.libraries")
+    before, after = _load_variables(old), _load_variables(new)
+    differing = {one for one in before.keys() | after.keys() if before.get(one) != after.get(one)}
+    state = program.state
+    distributions = list(filter(None, (module.distribution for module in list_imported(state.modules))))
+    used = {
+        module
+        for module in {one.module for one in differing}
+        if module.partition(".")[0] in _list_packages(state) or libraries.is_used(state, distributions, module)
+    }
+    variables = sorted((one for one in differing if one.module in used), key=str)
+    # The statement that named a variable may have been removed, or replaced by one that this search does not find.
+    present = _describe(program, [one for one in variables if one not in after], {}) or {}
+    changed = libraries.find_differing(variables, _index(before), _index(after) | present)
+    return None if changed is None else f"the setting {changed}"
+
+
+def _index(descriptions: Mapping[Variable, Description]) -> dict[Address, Description]:
+    return {variable.address: description for variable, description in descriptions.items()}
+
+
+def _list_packages(state: State) -> set[str]:
+    """Return the packages that calls import."""
+    modules = (*state.modules, *(module.name for module in list_imported(state.modules)))
+    return {module.partition(".")[0] for module in modules}
+
+
+def _load_variables(settings: Settings) -> dict[Variable, Description]:
+    described = pickle.loads(settings.variables)  # noqa: S301 -- the user's own journal
+    return {Variable(*fields): description for fields, description in described}
+
+
+def _describe(
+    program: Globals, variables: Sequence[Variable], sources: Mapping[str, bytes]
+) -> dict[Address, Description] | None:
+    """Return the descriptions of some variables as the own lane has them, or None if that fails."""
+    if not variables:
+        return {}
+    answer = program.run_as_inherited(functools.partial(describe_variables, [one.address for one in variables]))
+    if not answer.startswith(HEADER):
+        return None
+    found = pickle.loads(answer.removeprefix(HEADER))  # noqa: S301 -- the program's own
+    modules = {
+        os.fsencode(module): source for module, source in sorted(sources.items()) if os.fsencode(module) in answer
+    }
+    return {address: _conceal(description, modules) for address, description in found.items()}
+
+
+def _conceal(description: Description, sources: Mapping[bytes, bytes]) -> Description:
+    """Replace a value's pickle with a digest, because it may be secret. It covers the program's code in the value."""
+    kind, digest, data, items = description
+    code = [source for name, source in sources.items() if b"c%b\n" % name in (data or b"") or name + b":" in digest]
+    if items is not None:
+        items = {key: _conceal(item, sources) for key, item in items.items()}
+    summary = b"".join([kind.encode(), digest, *code, *(item[2] or b"" for item in (items or {}).values())])
+    return kind, digest, hashlib.sha256(summary).digest()[:DIGEST_BYTES], items
+
+
+@functools.cache
+def _read_module(files: tuple[str, ...]) -> bytes:
+    sources = map(read_source, files)
+    return b"\n".join(one if isinstance(one, bytes) else one.encode(errors="replace") for one in sources)
+
+
+def _select_filters(filters: Iterable[Any], sources: Collection[bytes]) -> Iterator[object]:
+    """Yield the filters whose category and patterns the program's source has. Libraries add others on import."""
+    if not any(b"warnings" in source for source in sources):
+        return
+    text = b"\n".join(sources).replace(b"\\", b"")
+    for action, message, category, module, line in filters:
+        patterns = [getattr(one, "pattern", one) or "" for one in (message, module)]
+        words = [*patterns, "" if category == "builtins:Warning" else category.partition(":")[2]]
+        if all(word.replace("\\", "").encode(errors="replace") in text for word in words):
+            yield action, category, patterns, line
+
+
+def _select_levels(logging: Mapping[str, Any], sources: Mapping[str, bytes], packages: Collection[str]) -> object:
+    """Return the levels of the loggers that calls can use, or that the program names. Imports configure others."""
+    levels = {}
+    for name, logger in logging["loggers"].items():
+        package = name.partition(".")[0]
+        quoted = [f"{quote}{name}{quote}".encode(errors="replace") for quote in "'\""]
+        is_relevant = not name or package in packages or package == MAIN
+        if is_relevant or any(one in source for one in quoted for source in sources.values()):
+            levels[name] = logger["level"], logger["handler_level"]
+    return logging["disable"], sorted(item for item in levels.items() if any(item[1]))
