@@ -115,6 +115,7 @@ class Preparer:
         pickler = self._get_pickler(piece.chunk, series)
         is_fixed = not self.is_divisible(piece.chunk, series)
         is_alone = self._is_metered and not series.has_chunksize
+        sent = None if sender is None else sender.remote_state
         calls = []
         failures = {}
         for offset in range(len(piece.chunk.items)):
@@ -149,7 +150,7 @@ class Preparer:
                 original=invocation if self._own.uses_loky else None,
             )
             calls.append(call)
-            self._inheritance.identify(call, invocation[0], sender)
+            self._inheritance.identify(call, invocation[0], sent)
         if series.count:  # the first call also pays for the search for globals
             series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
         return calls, failures

@@ -144,3 +144,25 @@ def test_new_calls_are_warned_of_the_state_that_reused_calls_have_not_left(user)
     assert "the same numbers from RNG" in own, done.stderr
     assert "the same numbers from random" in shared
     assert "scale() reads FACTOR, but the reused calls of" in last
+
+
+LARGE = """
+import multiprocessing, os, sys, threading
+sys.path.append(sys.path[0] + "/site-packages")
+import physics, style
+def compute():
+    return physics.G, os.urandom(8).hex()
+style.apply({})
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(*pool.apply(compute))
+for thread in threading.enumerate():
+    if thread.name == "pool_settings":
+        thread.join()
+"""
+
+
+def test_settings_of_a_large_project_are_recorded_later(user):
+    write_files(user.home, {"style.py": "import physics\ndef apply(g): physics.G = g\n" + "#" * 200_000})
+    first = user.run(LARGE.format(1))
+    assert user.run(LARGE.format(1), "--resume").stdout == first.stdout
+    assert user.run(LARGE.format(2), "--resume").stdout.startswith("2 ")

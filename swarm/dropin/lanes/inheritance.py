@@ -11,7 +11,7 @@ import hashlib
 import itertools
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
@@ -22,16 +22,14 @@ from swarm.dropin.lanes.losses import describe_loss, describe_repetition
 from swarm.dropin.lanes.names import unwrap_partial
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.recorder import digest_value
-from swarm.dropin.lanes.settings import DIGEST_BYTES, describe_settings, find_difference
+from swarm.dropin.lanes.settings import DIGEST_BYTES, find_difference, record_settings
 from swarm.dropin.pickles.effects import Effects, find_seeded
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
+from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
-
-if TYPE_CHECKING:
-    from swarm.dropin.lanes.sending import Sender
 
 __all__: list[str] = []
 
@@ -72,11 +70,14 @@ class Inheritance:
         #: The difference from the settings of earlier runs, by their digest.
         self._differences: Final[dict[bytes, str | None]] = {}
 
-    def identify(self, call: Call, callee: object, sender: Sender | None) -> None:
-        """Give a call its key, and those of its attempts that had the same state."""
+    def identify(self, call: Call, callee: object, sent: State | None) -> None:
+        """Give a call its key, and those of its attempts that had the same state.
+
+        ``sent`` is the state of other machines, if the call is for them. Its key then has the settings of libraries.
+        """
         with self._program.lock:
             function = self._find_function(call.context.name, callee)
-            self._update_settings(sender)
+            self._update_settings(sent)
         call.state = self._settings.digest + self._digest_sources(function)
         self._pool.recorder.identify(call, functools.partial(self._find_objection, call, function))
         function.history = hashlib.sha256(function.history + call.key + call.state[DIGEST_BYTES:]).digest()
@@ -88,15 +89,13 @@ class Inheritance:
             if function.name == name:
                 function.history = os.urandom(DIGEST_BYTES)
 
-    def _update_settings(self, sender: Sender | None) -> None:
-        state = self._program.state if sender is None else sender.state
-        has_libraries = not self._is_loky and (sender is None or not sender.sends_settings)
+    def _update_settings(self, sent: State | None) -> None:
+        state = self._program.state if sent is None else sent
+        has_libraries = not self._is_loky and sent is None
         if self._measure != (len(state.modules), has_libraries):
-            self._settings = describe_settings(self._program, state, has_libraries=has_libraries)
+            self._settings = record_settings(self._program, state, self._runs, has_libraries=has_libraries)
             self._measure = len(state.modules), has_libraries
             self._differences.clear()
-            if self._runs.settings.setdefault(self._settings.digest, self._settings) is self._settings:
-                self._runs.journal.add(self._settings)
 
     def _digest_sources(self, function: _Function) -> bytes:
         """Return the digest of the earlier calls whose state a function's next call reads, if there are any."""
@@ -120,6 +119,8 @@ class Inheritance:
         if attempt.state[DIGEST_BYTES:] != call.state[DIGEST_BYTES:]:
             return f"the earlier calls that set {min(function.sources.values(), default='their globals')} have changed"
         digest = attempt.state[:DIGEST_BYTES]
+        if digest not in self._runs.settings:
+            return "the previous run ended before it had recorded the settings of libraries"
         if digest not in self._differences:
             self._differences[digest] = find_difference(self._runs.settings[digest], self._settings, self._program)
         return self._differences[digest] and f"{self._differences[digest]} has changed"

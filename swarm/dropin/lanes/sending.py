@@ -99,13 +99,9 @@ class Sender:
         self._initializer: Part | None = None
 
     @property
-    def state(self) -> State:
-        return self._state
-
-    @property
-    def sends_settings(self) -> bool:
-        """Whether the layers, and so the calls' keys, have the settings of libraries."""
-        return isinstance(self.place, OtherMachines)
+    def remote_state(self) -> State | None:
+        """The state that other machines get. The local swarm has none."""
+        return self._state if isinstance(self.place, OtherMachines) else None
 
     def release(self) -> None:
         self._state.release()

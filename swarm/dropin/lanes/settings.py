@@ -6,12 +6,15 @@ is slow. A run therefore records digests of the present values, and asks one onl
 
 from __future__ import annotations
 
+import collections
 import functools
 import hashlib
 import os
 import pickle
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN
@@ -24,57 +27,118 @@ from swarm.dropin.pickles.library_values import HEADER, Address, Description, de
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import read_source
 from swarm.dropin.resuming.records import Settings
+from swarm.dropin.resuming.runs import STARTED_NS, Runs
 
 __all__: list[str] = []
 
 DIGEST_BYTES: Final = 8
+_LIBRARIES: Final = "swarm.dropin.lanes.libraries"
+#: Searching this much source takes about 20 ms.
+_SMALL_PROJECT_BYTES: Final = 40_000
+#: More source is searched once the program has run about ten times as long as that takes.
+_DELAY_S_PER_BYTE: Final = 5e-6
+
+_deferred: Final[collections.deque[Callable[[], object]]] = collections.deque()
+_deferring: Final = threading.Lock()
+os.register_at_fork(after_in_child=_deferred.clear)
+os.register_at_fork(after_in_child=_deferring._at_fork_reinit)  # type: ignore[attr-defined]
 
 
-def describe_settings(program: Globals, state: State, *, has_libraries: bool) -> Settings:
-    """Return the settings for the calls that a state has pickled so far."""
+def record_settings(program: Globals, state: State, runs: Runs, *, has_libraries: bool) -> Settings:
+    """Record and return the settings for the calls that a state has pickled so far.
+
+    Searching a large project would slow down a short program. Unless the run is resumed, the variables of libraries
+    are then recorded later, under a random digest.
+    """
     sources = {module: _read_module(tuple(list_source_files(module))) for module in (MAIN, *state.list_loaded())}
-    packages = _list_packages(state)
-    values: dict[str, object] = {
-        "a warning filter": (sys.warnoptions, list(_select_filters(program.settings["warnings"], sources.values()))),
-        "a log level": _select_levels(program.logging, sources, packages),
+    packages = frozenset(_list_packages(state))
+    filters = list(_select_filters(program.settings["warnings"], sources.values()))
+    values = {
+        "a warning filter": digest_value((sys.warnoptions, filters)),
+        "a log level": digest_value(_select_levels(program.logging, sources, packages)),
     }
-    variables: list[Variable] = []
-    descriptions: Mapping[Address, Description] | None = {}
+
+    def record(digest: bytes = b"") -> Settings:
+        described = _describe_libraries(program, sources, packages) if has_libraries else []
+        complete = (
+            values
+            if described is not None
+            else values | {"the program's source": digest_value(sorted(sources.items()))}
+        )
+        digest = digest or digest_value((complete, described))[:DIGEST_BYTES]
+        settings = Settings(digest, complete, pickle.dumps(described or []))
+        if runs.settings.setdefault(digest, settings) is settings:
+            runs.journal.add(settings)
+        return settings
+
+    size_bytes = sum(map(len, sources.values()))
+    delay_s = size_bytes * _DELAY_S_PER_BYTE - (time.time_ns() - STARTED_NS) / 1e9
+    if runs.is_resumed or not has_libraries or size_bytes <= _SMALL_PROJECT_BYTES or delay_s <= 0:
+        return record()
+    settings = Settings(os.urandom(DIGEST_BYTES), values, b"")
+    _defer(functools.partial(record, settings.digest), delay_s)
+    return settings
+
+
+def _defer(step: Callable[[], object], delay_s: float) -> None:
+    """Run a step later, unless the program has ended. One thread serves all of its pools."""
+
+    def run_steps() -> None:
+        time.sleep(delay_s)
+        while True:
+            _deferred[0]()
+            with _deferring:
+                _deferred.popleft()
+                if not _deferred:
+                    return
+
+    with _deferring:
+        _deferred.append(step)
+        if len(_deferred) == 1:
+            threading.Thread(target=run_steps, name="pool_settings", daemon=True).start()
+
+
+def _describe_libraries(
+    program: Globals, sources: Mapping[str, bytes], packages: frozenset[str]
+) -> list[tuple[tuple[object, ...], Description]] | None:
+    """Return the fields and the description of each variable that the program may have set, or None if that fails."""
     try:
-        if has_libraries:
-            sites = list_sites(state.list_loaded(), lambda module: module.partition(".")[0].lstrip("_") in packages)
-            variables = list(dict.fromkeys(variable for site in sites for variable in site.variables))
-            descriptions = _describe(program, variables, sources)
+        variables = _list_variables(frozenset(sources.items()), packages, len(sys.modules))
+        found = _describe(program, variables, sources)
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
-        descriptions = None
-    if descriptions is None:  # any edit may have changed one
-        values["the program's source"] = sorted(sources.items()), sys.argv
-        descriptions = {}
-    digests = {name: digest_value(value) for name, value in values.items()}
-    described = [(tuple(one), descriptions[one.address]) for one in variables if one.address in descriptions]
-    digest = digest_value((digests, described))[:DIGEST_BYTES]
-    return Settings(digest, digests, pickle.dumps(described))
+        return None
+    return None if found is None else [(tuple(one), found[one.address]) for one in variables if one.address in found]
+
+
+@functools.lru_cache(maxsize=8)  # a program may create many pools
+def _list_variables(
+    sources: frozenset[tuple[str, bytes]], packages: frozenset[str], _module_count: int
+) -> list[Variable]:
+    modules = {module for module, _ in sources} - {MAIN}
+    sites = list_sites(modules, lambda module: module.partition(".")[0].lstrip("_") in packages)
+    return list(dict.fromkeys(variable for site in sites for variable in site.variables))
 
 
 def find_difference(old: Settings, new: Settings, program: Globals) -> str | None:
     """Describe a setting that calls can use, and that an earlier run had with another value."""
     if names := {name for name, _ in old.values.items() ^ new.values.items()}:
         return min(names)
-    libraries = load("swarm.dropin.lanes.libraries")
     before, after = _load_variables(old), _load_variables(new)
     differing = {one for one in before.keys() | after.keys() if before.get(one) != after.get(one)}
-    state = program.state
-    distributions = list(filter(None, (module.distribution for module in list_imported(state.modules))))
-    used = {
-        module
-        for module in {one.module for one in differing}
-        if module.partition(".")[0] in _list_packages(state) or libraries.is_used(state, distributions, module)
-    }
+    used = _select_used({one.module for one in differing}, program.state)
     variables = sorted((one for one in differing if one.module in used), key=str)
     # The statement that named a variable may have been removed, or replaced by one that this search does not find.
     present = _describe(program, [one for one in variables if one not in after], {}) or {}
-    changed = libraries.find_differing(variables, _index(before), _index(after) | present)
+    changed = load(_LIBRARIES).find_differing(variables, _index(before), _index(after) | present)
     return None if changed is None else f"the setting {changed}"
+
+
+def _select_used(modules: set[str], state: State) -> set[str]:
+    """Return those of some libraries' modules that calls can reach."""
+    packages = _list_packages(state)
+    distributions = [module.distribution for module in list_imported(state.modules) if module.distribution]
+    is_used = functools.partial(load(_LIBRARIES).is_used, state, distributions)
+    return {module for module in modules if module.partition(".")[0] in packages or is_used(module)}
 
 
 def _index(descriptions: Mapping[Variable, Description]) -> dict[Address, Description]:
@@ -98,7 +162,9 @@ def _describe(
     """Return the descriptions of some variables as the own lane has them, or None if that fails."""
     if not variables:
         return {}
-    answer = program.run_as_inherited(functools.partial(describe_variables, [one.address for one in variables]))
+    describe = functools.partial(describe_variables, [one.address for one in variables])
+    with program.lock:
+        answer = describe() if program.is_released else program.run_as_inherited(describe)
     if not answer.startswith(HEADER):
         return None
     found = pickle.loads(answer.removeprefix(HEADER))  # noqa: S301 -- the program's own
