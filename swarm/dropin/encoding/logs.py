@@ -15,12 +15,12 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.transcripts import LOG_VARIABLE
+from swarm.dropin.encoding.loggers import ROOT, find_logger, name_handler
 from swarm.errors import MalformedInput
 from swarm.formatting.terminal import escape_output, is_terminal
 
 __all__: list[str] = []
 
-_ROOT: Final = ""
 #: The fields of a record that the caller sets itself.
 _OWN_FIELDS: Final = frozenset({"args", "exc_info", "relativeCreated", *dir(logging.LogRecord)})
 #: The description that was last applied to each logger of this process.
@@ -38,24 +38,6 @@ class _Fields(msgspec.Struct):
     stack_info: str | None
 
 
-def describe_logging() -> dict[str, Any]:
-    """Return this process's configuration as plain values, for ``forward_logging``."""
-    loggers = {}
-    for name in (_ROOT, *logging.root.manager.loggerDict):
-        if (logger := _find_logger(name)) is None:
-            continue
-        handlers = [handler for handler in logger.handlers if not isinstance(handler, logging.NullHandler)]
-        if name == _ROOT or handlers or logger.level or logger.disabled or not logger.propagate:
-            loggers[name] = {
-                "level": int(logger.level),
-                "propagate": bool(logger.propagate),
-                "disabled": bool(logger.disabled),
-                "handlers": list(map(_name_handler, handlers)),
-                "handler_level": min((int(handler.level) for handler in handlers), default=0),
-            }
-    return {"disable": int(logging.root.manager.disable), "loggers": loggers}
-
-
 def forward_logging(description: Mapping[str, Any]) -> None:
     """Give this child its caller's levels and handlers. This does nothing unless its output is relayed."""
     if LOG_VARIABLE not in os.environ:
@@ -65,7 +47,7 @@ def forward_logging(description: Mapping[str, Any]) -> None:
         logger = logging.getLogger(name)
         is_new = _applied.get(name) != settings
         _applied[name] = settings
-        if is_new or name != _ROOT:  # imports set the levels of their own loggers, and initializers that of the root
+        if is_new or name != ROOT:  # imports set the levels of their own loggers, and initializers that of the root
             logger.setLevel(settings["level"])
         logger.propagate = settings["propagate"]
         logger.disabled = settings["disabled"]
@@ -85,7 +67,7 @@ class _Forwarder(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         # A later import may have created the caller's handlers here too. They follow this one in the list.
         handlers = logging.getLogger(self._logger).handlers
-        handlers[:] = [handler for handler in handlers if _name_handler(handler) not in self._replaced]
+        handlers[:] = [handler for handler in handlers if name_handler(handler) not in self._replaced]
         try:
             line = self._encode(record)
             while line:
@@ -110,8 +92,8 @@ def emit_record(line: bytes, selects: Callable[[bool], bool]) -> None:
     """
     try:
         name, is_filtered, fields = json.loads(line)
-        origin = _find_logger(msgspec.convert(fields, _Fields).name)
-        logger = _find_logger(name)
+        origin = find_logger(msgspec.convert(fields, _Fields).name)
+        logger = find_logger(name)
     except (ValueError, TypeError, RecursionError, msgspec.ValidationError) as exc:
         raise MalformedInput("a log record is invalid") from exc
     record = logging.makeLogRecord({key: value for key, value in fields.items() if key not in _OWN_FIELDS})
@@ -138,18 +120,6 @@ def _escape_record(record: logging.LogRecord) -> logging.LogRecord:
 def _writes_to_terminal(handler: logging.Handler) -> bool:
     console = getattr(handler, "console", None)  # Rich's handler has no stream
     return is_terminal(getattr(handler, "stream", None) or getattr(console, "file", None))
-
-
-def _find_logger(name: str) -> logging.Logger | None:
-    """Return a logger without creating it, because a worker may send any name."""
-    if name in (_ROOT, logging.root.name):
-        return logging.root
-    logger = logging.root.manager.loggerDict.get(name)
-    return logger if isinstance(logger, logging.Logger) else None
-
-
-def _name_handler(handler: logging.Handler) -> str:
-    return f"{type(handler).__name__} {os.path.basename(getattr(handler, 'baseFilename', ''))}"
 
 
 def _make_plain(value: object) -> object:

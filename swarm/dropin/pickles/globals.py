@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.library_options import read_functions
-from swarm.dropin.encoding.logs import describe_logging
+from swarm.dropin.encoding.loggers import describe_logging
 from swarm.dropin.encoding.pickling import MAIN, Pickler
 from swarm.dropin.encoding.settings import read_settings
 from swarm.dropin.guest.layers import add_global
