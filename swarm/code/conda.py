@@ -17,15 +17,14 @@ import msgspec
 from swarm.content.environment import MACHINE_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import is_secret_variable
+from swarm.functions.conda_packages import METADATA_DIRECTORY
 from swarm.privacy.known import INITIAL_VARIABLES
 from swarm.privacy.values import has_suspect_name, is_plain
 
 __all__: list[str] = []
 
-METADATA_DIRECTORY: Final = "conda-meta"
 _ASSIGNMENT: Final = re.compile(r"\b([A-Za-z_]\w*)=")
 _SOURCED_SCRIPT: Final = re.compile(r"(?m)^\s*(?:source|\.)\s+\"?\$\{?CONDA_PREFIX\}?\"?/([\w./-]+)")
-_RECORD_NAME: Final = re.compile(r"(.+)-([^-]+-[^-]+)\.json")
 _LOCAL_PREFIXES: Final = ("PYTHON", "SWARM_")
 
 
@@ -104,20 +103,6 @@ def find_environment(path: str) -> CondaEnvironment | None:
             if path.startswith(f"{prefix}/") and CondaEnvironment(prefix).has_file(path):
                 return CondaEnvironment(prefix)
     return None
-
-
-def list_versions() -> dict[str, str]:
-    """Return the version and build of each package that this program can use. Only the names of records are read."""
-    entries = (os.path.abspath(entry) for entry in os.get_exec_path())
-    # A shell has the base environment's ``condabin`` even if that is not active.
-    prefixes = (sys.prefix, *(os.path.dirname(entry) for entry in entries if entry.endswith("/bin")))
-    versions: dict[str, str] = {}
-    for prefix in prefixes:
-        with contextlib.suppress(OSError):
-            for file in os.listdir(f"{prefix}/{METADATA_DIRECTORY}"):
-                if match := _RECORD_NAME.fullmatch(file):
-                    versions.setdefault(f"{match[1]} of conda", match[2])
-    return versions
 
 
 def _list_prefixes() -> list[str]:

@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
 
-from swarm.code.conda import list_versions
 from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.local_tasks import LocalTasks
@@ -34,6 +33,7 @@ from swarm.dropin.resuming.records import (
     Witnessed,
     is_own_task,
 )
+from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
 __all__: list[str] = []

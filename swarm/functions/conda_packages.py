@@ -1,0 +1,28 @@
+"""The versions of conda's packages. Every run lists them, so this imports only the standard library."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+from typing import Final
+
+__all__: list[str] = []
+
+METADATA_DIRECTORY: Final = "conda-meta"
+_RECORD_NAME: Final = re.compile(r"(.+)-([^-]+-[^-]+)\.json")
+
+
+def list_versions() -> dict[str, str]:
+    """Return the version and build of each package that this program can use. Only the names of records are read."""
+    entries = (os.path.abspath(entry) for entry in os.get_exec_path())
+    # A shell has the base environment's ``condabin`` even if that is not active.
+    prefixes = (sys.prefix, *(os.path.dirname(entry) for entry in entries if entry.endswith("/bin")))
+    versions: dict[str, str] = {}
+    for prefix in prefixes:
+        with contextlib.suppress(OSError):
+            for file in os.listdir(f"{prefix}/{METADATA_DIRECTORY}"):
+                if match := _RECORD_NAME.fullmatch(file):
+                    versions.setdefault(f"{match[1]} of conda", match[2])
+    return versions
