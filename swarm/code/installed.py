@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from swarm.code.bundle import Lock
-from swarm.code.conda import METADATA_DIRECTORY, CondaEnvironment, find_own_environment
+from swarm.code.conda import CondaEnvironment, find_own_environment
 from swarm.code.copying import Copying, can_copy
 from swarm.code.dependencies import Dependencies, collect_dependencies
 from swarm.code.usage import list_required
@@ -23,6 +23,7 @@ from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
+from swarm.functions.conda_packages import METADATA_DIRECTORY
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
 from swarm.privacy.files import decide_file
 from swarm.privacy.names import check_private

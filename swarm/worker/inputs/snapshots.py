@@ -92,7 +92,7 @@ class Snapshot:
     def prune(self, directory: Path, later: Snapshot) -> None:
         """Delete from the tree what another snapshot lacks."""
         seen: set[int] = set()
-        unused = []
+        unused: list[str] = []
         for stored in self._read_entries_not_in(later):
             unused += (path for path in _add_directories(stored, seen) if hash(path) not in later._directories)
             if stored.entry.action is Action.FILE:
