@@ -17,12 +17,12 @@ import msgspec
 from swarm.content.environment import MACHINE_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import is_secret_variable
+from swarm.functions.conda_packages import METADATA_DIRECTORY
 from swarm.privacy.known import INITIAL_VARIABLES
 from swarm.privacy.values import has_suspect_name, is_plain, is_random
 
 __all__: list[str] = []
 
-METADATA_DIRECTORY: Final = "conda-meta"
 _ASSIGNMENT: Final = re.compile(r"\b([A-Za-z_]\w*)=")
 _SOURCED_SCRIPT: Final = re.compile(r"(?m)^\s*(?:source|\.)\s+\"?\$\{?CONDA_PREFIX\}?\"?/([\w./-]+)")
 _LOCAL_PREFIXES: Final = ("PYTHON", "SWARM_")

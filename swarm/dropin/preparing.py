@@ -21,6 +21,7 @@ from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
 from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
+from swarm.dropin.lanes.inheritance import Inheritance
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.lanes.pool import PoolSettings
@@ -91,6 +92,7 @@ class Preparer:
 
     def begin(self, program: Globals) -> None:
         self.program = program
+        self._inheritance = Inheritance(self._pool, program)
         self._contexts: dict[tuple[object, ...], Context] = {}
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
@@ -121,6 +123,7 @@ class Preparer:
         pickler = self._get_pickler(piece.chunk, series)
         is_fixed = not self.is_divisible(piece.chunk, series)
         is_alone = self._is_metered and not series.has_chunksize
+        sent = None if sender is None else sender.remote_state
         calls = []
         failures = {}
         for offset in range(len(piece.chunk.items)):
@@ -155,7 +158,7 @@ class Preparer:
                 original=invocation if self._own.uses_loky else None,
             )
             calls.append(call)
-            self._pool.recorder.identify(call)
+            self._inheritance.identify(call, invocation[0], sent)
         if series.count:  # the first call also pays for the search for globals
             series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
         return calls, failures
@@ -165,6 +168,7 @@ class Preparer:
         chunk = piece.chunk
         data = b"" if self._own.uses_loky else self._own.pickle_chunk(chunk)
         name = name_function(chunk.get_function())
+        self._inheritance.note_unprepared(name)
         if (context := self._contexts.get((name,))) is None:
             context = self._contexts[name,] = Context(name, None, self.program)
         return Call(

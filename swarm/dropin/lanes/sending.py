@@ -98,6 +98,11 @@ class Sender:
         self._is_interrupted = False
         self._initializer: Part | None = None
 
+    @property
+    def remote_state(self) -> State | None:
+        """The state that other machines get. The local swarm has none."""
+        return self._state if isinstance(self.place, OtherMachines) else None
+
     def release(self) -> None:
         self._state.release()
         self._imitation = None
