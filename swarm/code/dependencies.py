@@ -109,17 +109,14 @@ def _collect(
     may_copy: bool,
 ) -> Dependencies:
     required = list_required([*imported, *_list_declared(declared)])
-    if declared.source is None:
-        optional = {*optional, *list_loaded_extras(imported)}
-    used = list_required(optional) | required
+    used = _list_optional(declared, imported, optional) | required
     excluded = {name for name, one in used.items() if one.is_from_source or one.name != name}
     wanted = {name: one for name, one in used.items() if name not in excluded}
     releases, lacking = _lock(declared, wanted, excluded, Resolver(indexes))
     chosen = {release.name: release for release in releases if release.applies(declared.groups)}
     unlocked = [wanted[name] for name in sorted(wanted.keys() & required.keys() - chosen.keys())]
     compiled = tuple(filter(can_copy, unlocked)) if may_copy else ()
-    unsent = [one for one in unlocked if one not in compiled]
-    warnings = [*declared.warnings, *_check_unlocked(unsent, declared), *_check_versions(chosen, wanted)]
+    warnings = [*declared.warnings, *_check_unlocked(unlocked, compiled, declared), *_check_versions(chosen, wanted)]
     warnings += [*_check_python(declared), *lacking]
     compared = _compare(chosen, wanted, indexes, {} if earlier is None else earlier.compared)
     return Dependencies(
@@ -132,6 +129,14 @@ def _collect(
         compared=compared,
         releases=releases,
     )
+
+
+def _list_optional(
+    declared: Declaration, imported: Collection[Distribution], optional: Collection[Distribution]
+) -> dict[str, Distribution]:
+    if declared.source is None:
+        optional = {*optional, *list_loaded_extras(imported)}
+    return list_required(optional)
 
 
 def _list_declared(declared: Declaration) -> list[Distribution]:
@@ -214,9 +219,11 @@ def _resolve(
         return found  # pip and conda can install versions that conflict
 
 
-def _check_unlocked(distributions: Sequence[Distribution], declared: Declaration) -> Iterator[str]:
+def _check_unlocked(
+    distributions: Sequence[Distribution], copied: Collection[Distribution], declared: Declaration
+) -> Iterator[str]:
     for one in distributions:
-        if one.is_pure or not one.list_files():
+        if one.is_pure or one in copied or not one.list_files():
             continue
         cause = f"{one.name} {one.version}, because it is compiled, and no index has a wheel of it for Linux"
         if declared.source is None:

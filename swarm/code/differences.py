@@ -74,7 +74,10 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     """Yield the differences that an observation shows, apart from packages."""
     if "\0" in name or _is_written_in_place(kind, name, project) or _find_conda_environment(kind, name, project):
         return
-    yield from _compare(kind, name, project)
+    if kind != Kind.EXTENSION:
+        yield from _compare(kind, name, project)
+    elif name in sys.modules or name in project.modules:  # a library may try one for a GPU that neither machine has
+        yield Difference(Kind.EXTENSION, name)
 
 
 def _find_conda_environment(kind: str, name: str, project: Project) -> CondaEnvironment | None:
@@ -96,9 +99,6 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
         yield Difference(Kind(kind), name if project.layout is None else show_path(Path(os.path.expanduser(name))))
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
-    elif kind == Kind.EXTENSION:
-        if name in sys.modules or name in project.modules:  # a library may try one for a GPU that neither machine has
-            yield Difference(Kind.EXTENSION, name)
     elif kind == Kind.PROGRAM:
         yield from (Difference(Kind.PROGRAM, one) for one in _find_program(name))
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):

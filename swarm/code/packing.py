@@ -181,15 +181,12 @@ def collect_project(
         dependencies = IN_PLACE
         installed = Installed()
         if not is_in_place:
-            copied = _list_compiled_providers(own.values()) if copying is Copying.IF_USEFUL else set()
+            copied = _list_compiled_providers(own.values(), copying)
             dependencies, installed = choose_packages(file, imported, (), copying, copied=copied)
-        required = {location.module for location in locations if location.name}
-        selected = [module for module in own.values() if str(module.file) not in installed.paths]
-        for module in selected:
-            selection.add_module(module, is_required=module.name in required)
-        for distribution in dependencies.as_files:
-            selection.add_distribution(distribution)
+        selected = _select_modules(own.values(), locations, installed, selection)
         if not is_in_place:
+            for distribution in dependencies.as_files:
+                selection.add_distribution(distribution)
             _select_installed(selected, selection)
     return Project(
         files=selection.files,
@@ -219,8 +216,21 @@ def _find_modules(locations: Sequence[Location], included: Sequence[Path], selec
     return list_modules(locations, others) if others else modules
 
 
-def _list_compiled_providers(modules: Iterable[Module]) -> set[Provider]:
+def _select_modules(
+    modules: Iterable[Module], locations: Sequence[Location], installed: Installed, selection: Selection
+) -> list[Module]:
+    """Add those of the project's modules that do not travel as they are installed, and return them."""
+    required = {location.module for location in locations if location.name}
+    selected = [module for module in modules if str(module.file) not in installed.paths]
+    for module in selected:
+        selection.add_module(module, is_required=module.name in required)
+    return selected
+
+
+def _list_compiled_providers(modules: Iterable[Module], copying: Copying) -> set[Provider]:
     """Return what has installed compiled code that no index knows: pip from a directory, or conda without metadata."""
+    if copying is not Copying.IF_USEFUL:
+        return set()
     environment = find_own_environment()
     providers: set[Provider] = set()
     for module in modules:

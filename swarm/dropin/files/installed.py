@@ -10,7 +10,7 @@ import stat
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -141,10 +141,7 @@ def _describe_needs(project: Project, parts: Sequence[_Packed]) -> Machine:
 def _upload_packages(installed: Installed, client: Client, job: JobId, notify: _Notify) -> list[_Packed]:
     """Upload each package that the root lacks as an input of its own, so that an interruption loses only one."""
     files = {package: _find_cache_file(package) for package in installed.packages}
-    parts = {package: part for package, file in files.items() if (part := _recall(file)) is not None}
-    if links := [link for part in parts.values() for link in part.links]:
-        missing = set(client._reuse_blocks(job, link_leaves(links)[0], {link.cid: link.size_bytes for link in links}))
-        parts = {package: part for package, part in parts.items() if missing.isdisjoint(dict(part.leaves))}
+    parts = _find_uploaded(files, client, job)
     new = [package for package in files if package not in parts]
     if new:
         heading = f"Sending {format_bytes(measure_packages(new))} of installed files to the workers, from:"
@@ -159,6 +156,16 @@ def _upload_packages(installed: Installed, client: Client, job: JobId, notify: _
         write_cache_file(files[package], parts[package])
     _check_size(parts.values())
     return [parts[package] for package in files]
+
+
+def _find_uploaded(files: Mapping[Package, Path], client: Client, job: JobId) -> dict[Package, _Packed]:
+    """Return the packages that have not changed since their upload, and that the root still has."""
+    parts = {package: part for package, file in files.items() if (part := _recall(file)) is not None}
+    links = [link for part in parts.values() for link in part.links]
+    if not links:
+        return {}
+    missing = set(client._reuse_blocks(job, link_leaves(links)[0], {link.cid: link.size_bytes for link in links}))
+    return {package: part for package, part in parts.items() if missing.isdisjoint(dict(part.leaves))}
 
 
 def _check_size(parts: Iterable[_Packed]) -> None:

@@ -133,11 +133,8 @@ class Gaps:
 
     def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Gap | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
-        if result.reason == Reason.SETUP_FAILED:  # the call has not started, or the processor has stopped it
-            reason = f"a worker could not set it up:\n{_describe(error)}"
-            return _blame_cache(read_environment(result), Gap("setup", reason, is_final=True))
-        if result.reason == INPUT_TOO_LARGE:  # nor has this one, and the root has found no other worker for it
-            return Gap("room", f"no worker has room for it:\n{_describe(error)}")
+        if gap := _find_in_setup(result, error):
+            return gap
         gap = _find_in_error(error)
         if gap is not None and gap.kind in (Kind.NETWORK, Kind.PATH):
             gap = _blame_cache(read_environment(result), gap)
@@ -259,6 +256,16 @@ def _blame_temporary_file(pickles: Iterable[bytes], gap: Gap) -> Gap:
         if gap.remedy == _STATE_HINT and any(temporary in data for data in pickles):
             return gap._replace(remedy=f"Its arguments name a temporary file. {_TEMPORARY_HINT}")
     return gap
+
+
+def _find_in_setup(result: Result, error: BaseException) -> Gap | None:
+    """Return the gap for a call that has had no effect, such as one that has not started."""
+    if result.reason == Reason.SETUP_FAILED:
+        reason = f"a worker could not set it up:\n{_describe(error)}"
+        return _blame_cache(read_environment(result), Gap("setup", reason, is_final=True))
+    if result.reason == INPUT_TOO_LARGE:  # the root has found no other worker for it
+        return Gap("room", f"no worker has room for it:\n{_describe(error)}")
+    return None
 
 
 def _find_in_error(error: BaseException) -> Gap | None:
