@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 
+from swarm.content.machines import describe_machine
 from swarm.functions.distributions import Distribution
 
 __all__: list[str] = []
@@ -17,6 +18,13 @@ class Copying(enum.Enum):
     IF_REQUIRED = enum.auto()
     #: Also the project's compiled modules, and whatever calls turn out to lack.
     IF_USEFUL = enum.auto()
+
+
+def choose_copying(*, may_move: bool) -> Copying:
+    """Return what a drop-in may send from this machine. ``may_move`` lets a program take another route than before."""
+    if describe_machine() is None:
+        return Copying.NEVER
+    return Copying.IF_USEFUL if may_move else Copying.IF_REQUIRED
 
 
 def can_copy(distribution: Distribution) -> bool:

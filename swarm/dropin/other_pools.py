@@ -216,7 +216,7 @@ def _may_move(subject: str, obstacle: str | None) -> bool:
     """Return whether a new pool may use workers. If not, say why, unless the user has not asked for any."""
     POOLS.count += 1
     options = parse_options()
-    is_allowed = bool(options.with_local or options.places)
+    is_allowed = options.may_move
     has_workers = choose_placement(options) not in (Placement.HERE, Placement.LOCAL_SWARM)
     if LAUNCH.is_local or (is_allowed and not has_workers):
         return False

@@ -67,7 +67,7 @@ async def open_executors(
                 children, sandbox, settings.code_senders, directory, environment, agent=settings.agent
             )
             say(_describe_consent(settings, sandbox))
-            if (max_bytes := compute_max_copy_bytes(sandbox, size)) is not None:
+            if (max_bytes := compute_max_copy_bytes(sandbox)) is not None:
                 log.warning("no_overlay", max_shared=format_bytes(max_bytes))
         plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
         executors = load_executors({**functions, **general, **(extra or {})}, plugins=plugins)

@@ -17,7 +17,6 @@ from typing import IO, TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-from swarm.code.copying import Copying
 from swarm.code.indexes import get_cache_file, write_cache_file
 from swarm.code.installed import Installed, Package
 from swarm.code.packing import Project
@@ -28,7 +27,6 @@ from swarm.content.layout import Layout, find_root
 from swarm.content.machines import Machine, describe_machine, find_glibc
 from swarm.content.trees import MAX_INPUT_BYTES, measure_member
 from swarm.dropin.files.uploads import upload_leaves
-from swarm.dropin.options import Options
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
@@ -62,13 +60,6 @@ class _Packed(msgspec.Struct):
     @property
     def links(self) -> list[Link]:
         return [Link(*leaf) for leaf in self.leaves]
-
-
-def choose_copying(options: Options) -> Copying:
-    """Return which compiled files a pool may send. Only options that 0.4.0 lacked let them change a program's route."""
-    if describe_machine() is None:
-        return Copying.NEVER
-    return Copying.IF_USEFUL if options.with_local or options.places else Copying.IF_REQUIRED
 
 
 def send_installed(project: Project, client: Client, job: JobId, notify: _Notify) -> Project:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.api.results import Result
-from swarm.code.copying import Copying
+from swarm.code.copying import Copying, choose_copying
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
@@ -27,7 +27,7 @@ from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
 from swarm.dropin.encoding.pickling import pickle_alone
-from swarm.dropin.files.installed import choose_copying, send_installed
+from swarm.dropin.files.installed import send_installed
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
@@ -135,7 +135,7 @@ class OtherMachines(SharedSwarm):
         self.hash_seed: Final = pool.recorder.runs.hash_seed
         self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
-        self._copying: Final = choose_copying(options)
+        self._copying: Final = choose_copying(may_move=options.may_move)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.

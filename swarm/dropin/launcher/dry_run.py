@@ -10,10 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
+from swarm.code.copying import choose_copying
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
 from swarm.content.locations import Location
-from swarm.dropin.files.installed import choose_copying, list_notices, measure_packages
+from swarm.dropin.files.installed import list_notices, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files
@@ -50,7 +51,9 @@ def _describe(options: Options) -> Iterator[str]:
     layout = build_layout(options.files, options.read)
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
     locations = [Location(name, "") for name in names]
-    project = collect_project(locations, (), main.file, partial(is_shared, layout), copying=choose_copying(options))
+    project = collect_project(
+        locations, (), main.file, partial(is_shared, layout), copying=choose_copying(may_move=options.may_move)
+    )
     yield from _describe_code(main, project)
     yield from _describe_paths(layout)
     if layout.shared:
