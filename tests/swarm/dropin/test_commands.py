@@ -118,7 +118,9 @@ def test_a_linked_command_runs_in_its_own_environment(swarm, directory, tmp_path
     done = swarm("python", "tool", "-j", "2", PYTHONPATH="extra", PYTHONOPTIMIZE="1")
     assert done.stdout.splitlines() == ["swarm.dropin.process_pool own tool -j 2", "False 0 extra 1"], done.stderr
     source = "import multiprocessing\nprint(multiprocessing.get_context('spawn').Pool(1).apply(eval, ['__debug__']))"
-    write_program(script, f"#!{tmp_path}/own/bin/python -E\nif __name__ == '__main__': exec({source!r})")
+    write_program(
+        tmp_path / "own/bin/tool", f"#!{tmp_path}/own/bin/python -E\nif __name__ == '__main__': exec({source!r})"
+    )
     assert swarm("python", "tool", PYTHONOPTIMIZE="1").stdout == "True\n"
 
 
