@@ -10,6 +10,8 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
+from swarm.content.file_uses import TaskUses
+
 __all__: list[str] = []
 
 #: The versions of Python on which sent code can run.
@@ -106,6 +108,8 @@ class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     read_files: Annotated[tuple[int, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
     #: It has used the caller's own files. Only the workers of ``swarm python --on`` do that.
     is_in_place: bool = False
+    #: The shared files on which each call depends. Without this, it may depend on any.
+    uses: TaskUses | None = None
 
 
 def stamp_variable(name: str, value: str | None) -> str:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
 from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.recorder import Recorder, count_reused, explain
+from swarm.dropin.lanes.recorder import Recorder, announce_changes, count_reused, explain
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.resuming.records import TaskKey, is_own_task
 from swarm.dropin.resuming.runs import Attempt
@@ -78,6 +78,8 @@ class Replay:
         while True:
             with self._changed:
                 has_paused = not self._changed.wait_for(lambda: self._claims, _POLL_S)
+            if has_paused:
+                announce_changes(self._recorder.runs)
             if has_paused and self._has_new_calls and self._earlier is not None:
                 # The program has passed the end of the earlier runs.
                 with contextlib.suppress(Exception):  # those tasks only waste time, but this thread must survive

@@ -20,7 +20,6 @@ import stat
 import subprocess
 import sys
 import tempfile
-import zlib
 from collections.abc import Collection, Iterable, Iterator
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
@@ -39,6 +38,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.functions.file_events import find_database
 from swarm.functions.in_place import InPlace
 from swarm.functions.network import NetworkObserver, is_isolated
 from swarm.functions.view import View
@@ -58,8 +58,6 @@ __all__: list[str] = []
 
 #: Where libraries look for their settings and for details of the machine.
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
-#: These list the program's directory, but only look for modules and their metadata.
-_PACKAGE_FINDERS: Final = ("importlib", "importlib_metadata", "pkg_resources", "pkgutil")
 #: These try one program after another, and do without them.
 _PROGRAM_PROBERS: Final = ("ctypes", "platform", "uuid")
 #: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
@@ -84,6 +82,7 @@ _REPEATED_KINDS: Final = frozenset(
 _DIRECTORY_FIELDS: Final = frozenset(
     {"S_IMODE", "filemode", "getctime", "getmtime", "st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns"}
 )
+_TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtime_ns"})
 _ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
@@ -150,7 +149,7 @@ class Observer:
         wrappers = [Wrapper(one, self._note_error) for one in plain]
         wrappers += [Wrapper(one, self._note_error, self._note_status) for one in (os.stat, os.lstat)]
         wrappers += [Wrapper(one, self._note_error, self._note_listing) for one in (os.listdir, os.scandir)]
-        wrappers += [Wrapper(one, self._note_read_only) for one in (os.mkdir, os.makedirs)]
+        wrappers += [Wrapper(one, self._note_unmade) for one in (os.mkdir, os.makedirs)]
         wrappers += [
             Wrapper(open, self._note_open_error, self._note_open),
             Wrapper(os.access, self._note_error, self._note_access),
@@ -168,6 +167,8 @@ class Observer:
         if self._view is not None or self._in_place is not None:
             wrappers += self._install_for_drop_ins()
         replace_everywhere(wrappers)
+        if "lstat" in vars(globber := getattr(glob, "_StringGlobber", object)):  # Python 3.13 keeps the original there
+            globber.lstat = staticmethod(os.lstat)  # type: ignore[union-attr]
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
         watch_method(subprocess.Popen, "__init__", self._note_command)
@@ -189,6 +190,7 @@ class Observer:
         wrappers += [Announcer(one, self._note_attributes) for one in extended]
         wrappers += [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]
         wrappers.append(Announcer(os.fsencode, self._note_encoded))
+        wrappers.append(Announcer(os.fstat, self._note_descriptor))
         creators = (tempfile.mkdtemp, tempfile._mkstemp_inner)  # type: ignore[attr-defined]
         wrappers += [Wrapper(one, self._note_error, self._note_created) for one in creators]
         with contextlib.suppress(ImportError):  # Python may have been built without it
@@ -209,14 +211,13 @@ class Observer:
             self._add(Kind.NETWORK, name)
         for name in self._programs.list_missed():
             self._add(Kind.PROGRAM, name)
-        read = [] if has_failed or self._view is None else self._view.take_reads()
-        read_files = tuple(zlib.crc32(os.fsencode(path)) for path in read[:MAX_OBSERVATIONS])
+        read_files, uses = ((), None) if has_failed or self._view is None else self._view.recorder.take_report()
         observations = self._list_withheld_reads()
         optional = self._take_removed() + self._take_cache_paths(has_failed=has_failed)
         candidates = self._new
         if has_failed:
             candidates = [*reversed(self._modules), *candidates]
-        elif not any((candidates, read_files, observations, optional, self._repeated)):
+        elif not any((candidates, read_files, uses, observations, optional, self._repeated)):
             return _EMPTY_REPORT
         else:
             self._new = []
@@ -225,7 +226,7 @@ class Observer:
         if self._view is not None:
             self._repeat(observations, new)
         observations = _add_if_room(observations, optional)
-        return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial=is_partial, read_files=read_files)
+        return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial, read_files, uses=uses)
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
         if name.partition(".")[0] not in sys.stdlib_module_names:
@@ -341,13 +342,27 @@ class Observer:
         return name
 
     def _note_error(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
+        self._note_test(error.filename)
         if error.errno == errno.ENOENT:
             self._note_missing(error.filename)
         else:
             self._note_read_only(error)
 
+    def _note_test(self, path: Any, *, directory: int | None = None, has_status: bool = False) -> None:
+        if self._view is not None and path is not None:
+            self._view.recorder.note_test(path, directory=directory, has_status=has_status)
+
+    def _note_unmade(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
+        self._note_test(error.filename)
+        self._note_read_only(error)
+
+    def _note_descriptor(self, fd: int) -> None:
+        if not _TIME_FIELDS.isdisjoint(sys._getframe(2).f_code.co_names):
+            self._note_test(fd, has_status=True)
+
     def _note_open_error(self, error: OSError, file: Any, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
         if error.errno == errno.ENOENT and "r" not in mode:
+            self._note_test(os.path.dirname(file))
             self._note_missing(os.path.dirname(file))
             if self._view is not None and (name := self._name_path(os.path.dirname(file))):
                 self._add(Kind.DESTINATION, name)
@@ -366,8 +381,6 @@ class Observer:
         if self._programs.note_missing(os.fsdecode(path)):
             self._note_which(None, os.path.basename(path))
             return
-        if self._view is not None and self._view.layout.shared and find_caller() is not None:
-            self._view.note_read(path)
         self._note_spelling(path)
         name = self._name_path(path, is_missing=True) if path else None
         if name is None and path:
@@ -399,7 +412,8 @@ class Observer:
             if self._is_shared(name) and has_other_spelling(name):
                 self._add(Kind.SPELLING, name)
 
-    def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **_kwargs: Any) -> None:
+    def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **kwargs: Any) -> None:
+        self._note_test(path, directory=kwargs.get("dir_fd"))
         if not is_allowed:
             os.path.exists(path)
 
@@ -417,8 +431,6 @@ class Observer:
 
     def _note_listing(self, _entries: object, path: Any = None) -> None:
         """Note a directory that exists here, but may have more files on the caller. Libraries list ``sys.path``."""
-        if self._view is not None and get_package(next(iter_frames())) not in _PACKAGE_FINDERS:
-            self._view.note_read(path or os.curdir, is_listed=True)
         if not isinstance(path, int) and self._is_own(find_caller()):
             self._note_glob(None, "*", root_dir=path)
 
@@ -490,17 +502,17 @@ class Observer:
 
     def _note_database(self, database: Any, *_args: Any, **_kwargs: Any) -> None:
         """Note a database that SQLite will create empty or fail to open, although the caller may have it."""
-        path = os.fsdecode(database)
-        if path.startswith("file:"):
-            path = path.removeprefix("file:").partition("?")[0]
-        if self._is_in_call() and path not in ("", ":memory:"):
+        if self._is_in_call() and (path := find_database(database)):
             os.path.exists(path)
 
     def _note_encoded(self, filename: Any) -> None:
         """Note a missing file that a library is about to pass to C, as h5py does."""
         package = get_package(sys._getframe(2))
         is_library = package != "swarm" and package not in sys.stdlib_module_names
-        if is_library and self._is_in_call() and not self._is_shared(os.fsdecode(filename)):
+        if is_library and self._is_shared(os.fsdecode(filename)):
+            if not posix.access(filename, os.F_OK):  # inotify sees only what is opened
+                self._note_test(filename)
+        elif is_library and self._is_in_call():
             os.path.exists(filename)
 
     def _note_account(self, _key: object) -> None:
@@ -514,7 +526,8 @@ class Observer:
         ):
             self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
 
-    def _note_status(self, status: os.stat_result, path: Any, **_kwargs: Any) -> None:
+    def _note_status(self, status: os.stat_result, path: Any, **kwargs: Any) -> None:
+        self._note_test(path, directory=kwargs.get("dir_fd"), has_status=True)
         if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(_find_direct_caller().f_code.co_names):
             self._note_directory(path)
 

@@ -10,14 +10,11 @@ from typing import Any, Final
 
 from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
+from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS
 
 __all__: list[str] = []
 
-#: The audit events whose arguments are paths, or a command that may have some.
-_EVENTS: Final = frozenset(
-    {"open", "os.chdir", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "os.system"}
-    | {"sqlite3.connect", "subprocess.Popen"}
-)
+_EVENTS: Final = FILE_EVENTS | COMMAND_EVENTS
 _HINT: Final = "To let this host help, use paths that are relative to the working directory."
 
 
@@ -52,6 +49,6 @@ class StrayPaths:
 def _list_paths(event: str, args: tuple[Any, ...]) -> list[str]:
     values = [one for arg in args for one in (arg if type(arg) in (list, tuple) else [arg])]
     texts = [os.fsdecode(one) for one in values if isinstance(one, str | bytes | os.PathLike)]
-    if event in ("os.system", "subprocess.Popen"):
+    if event in COMMAND_EVENTS:
         texts += [word.rpartition("=")[2].strip("\"'<>") for text in texts for word in text.split()]
     return [os.path.normpath(text) for text in texts]

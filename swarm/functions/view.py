@@ -7,7 +7,6 @@ are recorded and undone. An attempt whose result is lost therefore leaves nothin
 from __future__ import annotations
 
 import contextlib
-import enum
 import errno
 import fcntl
 import io
@@ -40,6 +39,9 @@ from swarm.content.file_archive import (
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.formatting.counts import format_list
+from swarm.functions.file_events import decode_flags
+from swarm.functions.file_recorder import Access, FileRecorder
+from swarm.functions.inputs import Arguments
 from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
 
@@ -55,16 +57,6 @@ _TICK_NS: Final = 20_000_000
 Stamps = dict[str, tuple[int, ...]]
 
 
-class _Access(enum.Flag):
-    """The ways in which Python has opened a file during a call."""
-
-    UNKNOWN = 0
-    READ = enum.auto()
-    WRITE = enum.auto()
-    APPEND = enum.auto()
-    DATABASE = enum.auto()
-
-
 class View:
     """The files of this process.
 
@@ -74,6 +66,7 @@ class View:
             them. All paths have the prefix, except in the layers and in what goes to and from the caller.
 
     Attributes:
+        recorder: Records what calls do with the shared files.
         is_importing: The program's modules are being imported.
         is_program_running: The program's code is running, and not this class, which reads files too.
         on_first_import: Called once, when those have been imported, and before any call.
@@ -97,17 +90,16 @@ class View:
         self._overrides: dict[str, Stored] = {}
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
-        self._accesses: dict[str, _Access] = {}
-        #: The files that the program's code has tried to read, in order.
-        self._read: Final[dict[str, None]] = {}
         self.is_program_running = False
-        self._databases: Final[set[str]] = set()
+        self.recorder: Final = FileRecorder(self.layout, prefix)
         self._lay_out()
         self._stamps = self._list_upper()
         self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)
         self._stray: Final = StrayPaths(layout.shared, prefix)
         self._reported_count = 0
         if layout.shared:
+            self.recorder.install()
+        if layout.shared and prefix:
             sys.addaudithook(self._audit)
 
     @property
@@ -121,7 +113,9 @@ class View:
         self._updates = {update: self._updates.get(update) or self._receive(update) for update in updates}
         earlier = self._overrides
         self._overrides = {one.entry.path: one for part in (self._initialized, *self._updates.values()) for one in part}
-        self._restore({path for path, _ in earlier.items() ^ self._overrides.items()})
+        with self._pause() as paths:
+            paths.update(path for path, _ in earlier.items() ^ self._overrides.items())
+            self._restore(paths)
 
     @contextlib.contextmanager
     def discard_changes(self) -> Iterator[None]:
@@ -135,7 +129,10 @@ class View:
         finally:
             self.is_program_running = False
             self.is_importing = False
-            self._restore(self._find_touched())
+            with self._pause() as paths:
+                paths.update(self._find_touched())
+                self.recorder.end_call(None, paths, self._find_original)
+                self._restore(paths)
             self._unshared.discard_changes()
         if on_imported is not None:
             on_imported()
@@ -156,10 +153,10 @@ class View:
         return list({os.path.dirname(path): path for path in reversed(paths)}.values())[:_MAX_REPORTED]
 
     @contextlib.contextmanager
-    def record_changes(self, index: int | None) -> Iterator[None]:
+    def record_changes(self, index: int | None, arguments: Arguments) -> Iterator[None]:
         """Record and undo the changes of a task's call. Those of an initializer, which has no index, also stay."""
         started_ns = time.time_ns() - _TICK_NS
-        self._accesses = {}
+        self.recorder.begin_call()
         self._unshared.begin_call()
         self._stray.error = None
         self.is_program_running = True
@@ -170,12 +167,14 @@ class View:
             raise
         finally:
             self.is_program_running = False
-            paths = self._find_touched()
-            if self._stray.error is not None:
-                self._restore(paths)
-                raise self._stray.error
-            if paths:
-                self._finish_call(paths, index, started_ns)
+            with self._pause() as paths:
+                paths.update(self._find_touched())
+                self.recorder.end_call(None if index is None else arguments, paths, self._find_original)
+                if self._stray.error is not None:
+                    self._restore(paths)
+                    raise self._stray.error
+                if paths:
+                    self._finish_call(paths, index, started_ns)
 
     def take_changes(self) -> bytes | None:
         """Return the path of an archive with the changes since the last call of this method, if there are any."""
@@ -184,23 +183,13 @@ class View:
         self._has_changes = False
         return os.fsencode(self._changes_file)
 
-    def note_read(self, file: Any, *, is_listed: bool = False) -> None:
-        """Note that a result may depend on a file's content or absence, or on the names in a directory."""
-        with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
-            path = self.layout.resolve(os.fsdecode(file))
-            if self.is_program_running and find_root(path, self.layout.shared) and "/__pycache__/" not in path:
-                self._read[f"{path}/" if is_listed else path] = None
-
     def has_directory(self, file: Any) -> bool:
         """Return whether a path is one of the caller's directories, and not one that a call has created."""
         original = self._find_original(self.layout.resolve(os.fsdecode(file)))
         return original is not None and original.entry.action is Action.DIRECTORY
 
-    def take_reads(self) -> list[str]:
-        """Return the shared files that calls have tried to read since the last call of this method."""
-        paths = [path.removeprefix(self.prefix) for path in self._read]
-        self._read.clear()
-        return paths
+    def _pause(self) -> contextlib.AbstractContextManager[set[str]]:
+        return self.recorder.pause(lists_all=not self._upper)
 
     def _receive(self, update: bytes | Path) -> list[Stored]:
         return list(map(self._add_prefix, _read_update(update)))
@@ -269,27 +258,6 @@ class View:
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
         if self.is_program_running:
             self._stray.check(event, args)
-        if event == "open":
-            self._note_access(args[0], _read_flags(args[2]))
-            if not args[2] & (os.O_WRONLY | os.O_TRUNC):
-                self.note_read(args[0])
-        elif event == "os.rename":
-            self._note_access(args[1], _Access.WRITE)
-        elif event == "os.truncate":
-            file = os.path.realpath(f"/proc/self/fd/{args[0]}") if isinstance(args[0], int) else args[0]
-            self._note_access(file, _Access.READ | _Access.WRITE)
-        elif event == "os.remove":
-            self._note_access(args[0], _Access.WRITE)
-        elif event == "sqlite3.connect":
-            self._note_access(args[0], _Access.DATABASE)
-            self.note_read(args[0])
-
-    def _note_access(self, file: Any, access: _Access) -> None:
-        with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
-            path = self.layout.resolve(os.fsdecode(file))
-            self._accesses[path] = self._accesses.get(path, _Access.UNKNOWN) | access
-            if access is _Access.DATABASE:
-                self._databases.add(path)
 
     def _list_upper(self) -> Stamps:
         return _list_stamps(self._upper, self.layout.shared, self._temporary.__eq__)
@@ -306,8 +274,7 @@ class View:
                 paths.update(self.prefix + one for one in _list_stamps(layer, [path.removeprefix(self.prefix)]))
         self._find_open(stamps)
         # Writing to a memory map does not always change the time.
-        written = {path for path, access in self._accesses.items() if _Access.WRITE in access}
-        paths.update((written & stamps.keys()) - self._databases)
+        paths.update(self.recorder.list_written() & stamps.keys())
         return paths
 
     def _hides_lower_layers(self, path: str) -> bool:
@@ -325,7 +292,8 @@ class View:
                         fcntl.fcntl(descriptor, fcntl.F_SETFL, flags)
                     if flags & os.O_ACCMODE:
                         self._open.add(path)
-                        self._note_access(path, _read_flags(flags))
+                        for operation in decode_flags(flags):
+                            self.recorder.note(operation, path)
 
     def _find_original(self, path: str) -> Stored | None:
         if stored := self._overrides.get(path):
@@ -337,7 +305,7 @@ class View:
 
     def _describe(self, path: str) -> Iterator[Stored]:
         """Yield the changes that lead from a path's original to its present state."""
-        access = self._accesses.get(path, _Access.UNKNOWN)
+        access = self.recorder.get_access(path)
         old = self._find_original(path)
         new = find_entry(path)
         if old is not None and (new is None or new.entry.action not in (old.entry.action, Action.UNSUPPORTED)):
@@ -409,18 +377,18 @@ def _withhold_removals(changes: Sequence[Stored]) -> list[Stored]:
     return [change for change in changes if not change.entry.is_removal]
 
 
-def _describe_file(old: Stored | None, new: Stored, access: _Access) -> Stored | None:
+def _describe_file(old: Stored | None, new: Stored, access: Access) -> Stored | None:
     path = new.entry.path
     if old is not None and old.entry == new.entry and digest_pieces(old.read()) == digest_pieces(new.read()):
         return None
-    if not access & (_Access.WRITE | _Access.DATABASE) and (append := _describe_append(old, new, access)):
+    if not access & (Access.WRITE | Access.DATABASE) and (append := _describe_append(old, new, access)):
         return append
     digest = None if old is None else digest_pieces(old.read())
-    was_read = _Access.DATABASE in access or (old is not None and _Access.READ in access)
-    return Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == _Access.WRITE), path)
+    was_read = Access.DATABASE in access or (old is not None and Access.READ in access)
+    return Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == Access.WRITE), path)
 
 
-def _describe_append(old: Stored | None, new: Stored, access: _Access) -> Stored | None:
+def _describe_append(old: Stored | None, new: Stored, access: Access) -> Stored | None:
     path = new.entry.path
     old_bytes = 0 if old is None else old.entry.size_bytes
     if new.entry.size_bytes < old_bytes:
@@ -428,7 +396,7 @@ def _describe_append(old: Stored | None, new: Stored, access: _Access) -> Stored
     entry = replace(
         new.entry, action=Action.APPEND, size_bytes=new.entry.size_bytes - old_bytes, old_size_bytes=old_bytes
     )
-    if _Access.APPEND in access and (old is None or _has_same_tail(old, path)):
+    if Access.APPEND in access and (old is None or _has_same_tail(old, path)):
         return Stored(replace(entry, is_certain=True), path, old_bytes)
     if old is None or not old_bytes or not entry.size_bytes:  # any content would continue an empty file
         return None
@@ -458,18 +426,6 @@ def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
     elif wanted is not None and wanted.entry.action is Action.FILE:
         os.makedirs(os.path.dirname(path), exist_ok=True)
         write_file(wanted, path)
-
-
-def _read_flags(flags: int) -> _Access:
-    if flags & os.O_APPEND:
-        return _Access.APPEND
-    if flags & os.O_EXCL:
-        return _Access.READ | _Access.WRITE
-    if flags & (os.O_WRONLY | os.O_TRUNC):
-        return _Access.WRITE
-    if flags & os.O_RDWR:
-        return _Access.READ | _Access.WRITE
-    return _Access.READ
 
 
 def _read_update(update: bytes | Path) -> list[Stored]:

@@ -29,7 +29,7 @@ _INTERMEDIARIES: Final = frozenset(
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
 _OWN_MODULES: Final = (
     *(__name__, "swarm.functions.guest", "swarm.functions.in_place", "swarm.functions.observer"),
-    "swarm.dropin.guest.witness",
+    *("swarm.functions.file_recorder", "swarm.dropin.guest.witness"),
 )
 #: What ``inspect`` reads from a built-in function or from one that is written in Python.
 _ATTRIBUTES: Final = (

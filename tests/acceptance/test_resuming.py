@@ -1,11 +1,14 @@
 """``--resume`` repeats no finished call, and never returns a stale result."""
 
 import ast
+import contextlib
 import json
+import os
 import random
 import re
 import shutil
 import signal
+import sqlite3
 import sys
 
 import pytest
@@ -100,6 +103,74 @@ def test_calls_that_ran_on_workers_run_again_with_local(caller):
     source = "import multiprocessing, os; print(multiprocessing.Pool().apply(os.urandom, [16]))"
     runs = [caller.run(SWARM, "python", "--resume", *options, "-c", source) for options in ([], *[["--local"]] * 2)]
     assert runs[0].stdout != runs[1].stdout == runs[2].stdout != "", runs
+
+
+def write_input(path, value):
+    """Write a file that is both a database and, in its last line, a text."""
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.execute(f"pragma user_version = {value}")
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(database.serialize() + b"\n%d" % value)
+
+
+def create_inputs(caller, name):
+    directory = caller.home / name
+    for part in (*(f"items/{number}" for number in range(4)), "cached", "imported", "initial", "optional", "all/0"):
+        write_input(directory / "data" / part, 1)
+    for script in ("readers.py", "reading.py"):
+        shutil.copy(caller.home / script, directory)
+    return directory
+
+
+def run_readers(caller, directory, *arguments):
+    """Resume the program. Return its values, the marks of its calls, and its messages."""
+    command = (SWARM, "python", "--read", "data", "--files", "results", "--resume", *arguments)
+    done = caller.run("env", "-C", directory, *command, PYTHONDONTWRITEBYTECODE="1")
+    assert done.returncode == 0, done.stderr
+    return *json.loads(done.stdout), " ".join(done.stderr.split())
+
+
+def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
+    directory = create_inputs(caller, "exact")
+    items = directory / "data/items"
+    _, marks, _ = run_readers(caller, directory, "readers.py", "items")
+
+    def resume():
+        earlier = dict(marks)
+        _, new_marks, messages = run_readers(caller, directory, "readers.py", "items")
+        marks.update(new_marks)
+        return {name for name in marks if marks[name] != earlier.get(name)}, messages
+
+    write_input(items / "0", 2)
+    write_input(items / "4", 1)
+    repeated, messages = resume()
+    assert repeated == {f"{way} {number}" for way in ("python", "library", "command") for number in (0, 4)}, messages
+    assert "data/items/0 and data/items/4 have changed." in messages
+    for path in items.iterdir():
+        path.touch()
+    repeated, messages = resume()
+    assert (repeated, "changed" in messages) == (set(), False), messages
+
+
+@pytest.mark.parametrize(("options", "steps", "seed"), [("--no-local", 4, 80), ("--with-local", 2, 81)])
+def test_no_change_to_the_files_leaves_a_stale_result(caller, options, steps, seed):
+    rng = random.Random(seed)
+    directory = create_inputs(caller, f"changes{options}{seed}")
+    data = directory / "data"
+    for step in range(steps):
+        changes = {rng.choice(sorted(data.rglob("*"))): rng.choice(["edit", "edit", "touch"]) for _ in range(2)}
+        changes[data / rng.choice(["optional", "all/1", "items/4", "items/2"])] = "toggle"
+        for path, change in changes.items():
+            if change == "touch":
+                os.utime(path, (step, step))
+            elif change == "toggle" and path.exists():
+                path.unlink()
+            elif not path.is_dir():
+                write_input(path, rng.randint(0, 2))
+        reference = shutil.copytree(directory, caller.home / f"{directory.name}-{step}")
+        expected, _ = json.loads(caller.run("env", "-C", reference, "python", "-B", "readers.py").stdout)
+        values, _, messages = run_readers(caller, directory, options, "readers.py")
+        assert values == expected, (step, changes, messages)
 
 
 def test_without_the_option_an_unfinished_run_is_only_mentioned(caller):
@@ -212,7 +283,7 @@ pathlib.Path("{}").write_text("100")
     assert done.stderr.endswith("overwrote: report\nReused the results of 3 of 3 calls.\n"), done.stderr
     done = run("main.py", "n")
     assert done.stdout == "new 100\n", done.stderr
-    assert "because n has changed" in done.stderr
+    assert "Reusing 2 of 3 results; n has changed." in done.stderr
     assert "duplicates: log" in done.stderr
 
 

@@ -38,6 +38,7 @@ from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
 from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.witness import get_witness
 from swarm.functions.guest import get_in_place, get_view
+from swarm.functions.inputs import read_arguments
 from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []
@@ -171,6 +172,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     _check_task(calls, later_options)
     PROCESS.has_run = True
     if view := get_view():
+        view.recorder.begin_task()
         view.update(updates)
     if _process.loader.number != state:
         _process.loader = _Loader(state)
@@ -185,7 +187,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
             try:
                 load_call = functools.partial(group.load, *call)
                 function, scope, args, kwargs = _process.loader.load(layers, call[0], load_call)
-                with watch_call(index, (function, args, kwargs)), randomness.watch(), open_scope(scope):
+                with watch_call(index, (function, *args, *kwargs.values())), randomness.watch(), open_scope(scope):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
                     value = None if is_initializer else pack(value)
@@ -212,8 +214,8 @@ def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
 @contextlib.contextmanager
 def _watch(
     witnessed: tuple[bytes, int, bool, str, int] | None, *, is_initializer: bool
-) -> Iterator[Callable[[int, object], contextlib.AbstractContextManager[None]]]:
-    """Yield a function that takes a call's index and arguments, and returns a context that records its effects."""
+) -> Iterator[Callable[[int, Any], contextlib.AbstractContextManager[None]]]:
+    """Yield a function that takes a call's index, and its function and arguments, and returns its recording."""
     view = get_view()
     in_place = get_in_place()
     if witnessed is not None and view is None:
@@ -225,7 +227,7 @@ def _watch(
         with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
             yield witness.watch_call
     elif view is not None and view.layout.shared:
-        yield lambda index, _: view.record_changes(None if is_initializer else index)
+        yield lambda index, call: view.record_changes(None if is_initializer else index, read_arguments(*call))
     else:
         yield lambda *_: contextlib.nullcontext()
 

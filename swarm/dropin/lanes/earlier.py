@@ -145,13 +145,13 @@ class EarlierResults:
             if attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
                 return "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
             return None
-        if name := self._recorder.find_replaced_input(attempt, outcomes.list_reads()):
+        if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
             return f"{name} has changed"
-        if (self._is_local or outcomes.is_in_place) and not runs.local_tasks.is_complete(attempt.task):
+        if (self._is_local or outcomes.environment.is_in_place) and not runs.local_tasks.is_complete(attempt.task):
             return runs.local_tasks.explain_gap(attempt.task)
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)
-            self._recorder.record_delivered(attempt.task, attempt.position, outcomes.list_reads())
+            self._recorder.record_delivered(attempt.task, attempt.position, outcomes.environment)
         return self._lane.build_reader(call, outcomes, attempt.place, is_reused=True)
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:

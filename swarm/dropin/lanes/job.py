@@ -370,7 +370,7 @@ class JobLane(Lane):
         used = attempts.tasks[0].route
         assert isinstance(used, PickledRoute)  # noqa: S101
         outcomes = Outcomes(used, result, self._place.stream)
-        self._recorder.record_delivered(key, calls[0].position, outcomes.list_reads())
+        self._recorder.record_delivered(key, calls[0].position, outcomes.environment)
         self._measure(attempts.group, outcomes.took_s)
         indexes = range(len(calls))
         suspects: set[int] = set()

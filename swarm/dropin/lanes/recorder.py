@@ -14,15 +14,17 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
 
+from swarm.content.environment import EnvironmentReport
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.losses import Losses, describe_repetition
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.notices import NOTICES, wrap_notice
 from swarm.dropin.placement import Placement
+from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
-from swarm.formatting.counts import number_of
+from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
 
 __all__: list[str] = []
@@ -33,6 +35,9 @@ _KEY_BYTES: Final = 16
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), submitted=0, reused=0, is_explained=False)
+#: What has made calls run again, with the first such function, and the changes that have been announced.
+_causes: Final[dict[str, str]] = {}
+_announced: Final[set[str]] = set()
 
 
 def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
@@ -62,6 +67,24 @@ def explain(reason: str, function: str | None = None) -> None:
     _program.is_explained = True
     subject = "No results are reused" if function is None else f"Calls of {function}() run again"
     NOTICES.add(textwrap.fill(f"{subject}, because {reason}.", 79, break_long_words=False), key=subject)
+
+
+def announce_changes(runs: Runs) -> None:
+    """Name the files that have been found to differ since the last announcement, and say what that has cost."""
+    with LOCK:
+        causes = {name: function for name, function in _causes.items() if name not in _announced}
+        edited = set(map(_show, runs.history.edited))
+        names = [*causes, *sorted(edited - causes.keys() - _announced)]
+        runs.history.edited.clear()
+        _announced.update(names)
+    if not names:
+        return
+    changes = f"{list_names(names)} {'has' if len(names) == 1 else 'have'} changed"
+    if _program.reused:
+        total = number_of(_program.submitted, "result", grouped=True)
+        NOTICES.add(wrap_notice(f"Reusing {_program.reused:,} of {total}; {changes}."))
+    elif causes:
+        explain(changes, causes[names[0]])
 
 
 def count_reused() -> None:
@@ -133,8 +156,9 @@ class Recorder:
             valid = [attempt for attempt, change in changes.items() if change is None]
             if valid and self._position is not None:
                 self.runs.history.set_repeated(call.id, is_repeated=True)
+            if not valid:
+                _causes.setdefault(str(changes[earlier.attempts[-1]]), call.context.name)
         if not valid:
-            explain(f"{changes[earlier.attempts[-1]]} has changed", call.context.name)
             self.warn_of_appends(earlier.attempts)
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
 
@@ -147,8 +171,10 @@ class Recorder:
     def record_discarded(self, task: TaskKey) -> None:
         self.runs.journal.add(Discarded(task))
 
-    def record_delivered(self, task: TaskKey, position: int, reads: tuple[int, ...]) -> None:
-        self.runs.journal.add(Delivered(task, position, reads))
+    def record_delivered(self, task: TaskKey, position: int, report: EnvironmentReport) -> None:
+        self.runs.journal.add(Delivered(task, position, report.read_files, report.uses))
+        if report.uses is not None:
+            self.runs.history.contents.add_uses(report.uses)
         self.note_result()
 
     def note_result(self) -> None:
@@ -175,10 +201,13 @@ class Recorder:
             return f"the package {package}"
         name = local_tasks.find_change(attempt.task, is_script_or_log)
         if name is None and self._position is not None:
-            name = self.runs.history.find_change(
-                attempt.position,
-                lambda path: local_tasks.covers(attempt.task, path, attempt.run + 1) or is_script_or_log(path),
+            uses = self.runs.uses.get(attempt.task)
+            exemptions = Exemptions(
+                local_tasks.has_task(attempt.task),
+                lambda path: local_tasks.covers(attempt.task, path, attempt.run + 1),
+                is_script_or_log,
             )
+            name = self.runs.history.find_change(attempt.position, uses and uses.list_keys(attempt.place), exemptions)
         return None if name is None else _show(name)
 
 
@@ -204,6 +233,7 @@ def _finish() -> None:
 
 
 def _summarize(runs: Runs) -> None:
+    announce_changes(runs)
     if _program.reused:
         names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
         NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])

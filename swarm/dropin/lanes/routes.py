@@ -14,6 +14,7 @@ from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.dropin_format import ERROR
+from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
 from swarm.dropin.encoding.errors import restore_exception
@@ -167,15 +168,9 @@ class Outcomes:
         return is_success, value
 
     @property
-    def is_in_place(self) -> bool:
-        """Whether the calls have used the program's own files."""
-        report = read_environment(self.result)
-        return report is not None and report.is_in_place
-
-    def list_reads(self) -> tuple[int, ...]:
-        """Return ``EnvironmentReport.read_files``."""
-        outcomes = () if self.result.manifest is None else self.result.manifest.outcomes
-        return tuple(file for one in outcomes if one.environment for file in one.environment.read_files)
+    def environment(self) -> EnvironmentReport:
+        """The worker's report, or an empty one."""
+        return read_environment(self.result) or EnvironmentReport(OWN_PYTHON)
 
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
         gap = None

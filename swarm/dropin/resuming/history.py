@@ -1,8 +1,11 @@
 """The history of the shared files, over all runs of a journal. Its callers hold the files' lock.
 
-A call is valid if each file is as it was at the call's submission. An interrupted run has left later versions, so a
-file also counts as unchanged in two cases: only that run has changed it since, or reused calls are restoring it.
-A file that calls have read, and that the program has then replaced, has changed.
+A call is valid if the files on which it depends are as they were at its submission. An interrupted run has left later
+versions, so a file also counts as unchanged in two cases: only earlier runs have changed it since, or reused calls are
+restoring it. A file that calls have read, and that the program has then replaced, has changed.
+
+Those two cases assume that all runs have done the same. Once some calls have seen other files, a version that the
+call's own run has not left is *doubtful*, and counts as changed if the call has read it.
 """
 
 from __future__ import annotations
@@ -15,15 +18,17 @@ import math
 import operator
 import os
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import attrs
 
 from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
+from swarm.content.file_uses import Use, list_covering_keys
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.writing import Conflict
+from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.records import (
     ABSENT,
@@ -47,15 +52,63 @@ __all__: list[str] = []
 #: The most that the own lane is assumed to append while a worker's append is being recorded.
 _NEARBY_BYTES: Final = 65_536
 _POSITION: Final = operator.attrgetter("position")
+#: The import system tests these files without opening them, so every call depends on them, through the following key.
+_MODULE_SUFFIXES: Final = (b".py", b".pyc", b".so")
+_ANY_CALL: Final = -1
+
+
+class Exemptions(NamedTuple):
+    """The changed files that do not count.
+
+    Attributes:
+        is_local: The task ran on the program's own files, so the following may give other answers.
+        is_local_output: Calls on this machine have written the file, and it is as they left it.
+        is_ignored: No call depends on the file.
+    """
+
+    is_local: bool
+    is_local_output: Callable[[bytes], bool]
+    is_ignored: Callable[[bytes], bool]
+
+
+class _Changes:
+    """Some changed paths, by the keys of the uses that they affect."""
+
+    def __init__(self) -> None:
+        self._keys: Final[dict[bytes, list[int]]] = {}
+        self._paths: Final[dict[int, set[bytes]]] = collections.defaultdict(set)
+
+    def update(self, path: bytes, uses: Collection[Use]) -> None:
+        for key in self._keys.pop(path, ()):
+            self._paths[key].discard(path)
+        if not uses:
+            return
+        self._keys[path] = [key for use in uses for key in list_covering_keys(use, path)]
+        if Use.READ in uses and path.endswith(_MODULE_SUFFIXES):
+            self._keys[path].append(_ANY_CALL)
+        for key in self._keys[path]:
+            self._paths[key].add(path)
+
+    def find(self, keys: Iterable[int]) -> bytes | None:
+        if not self._keys:
+            return None
+        found = filter(None, map(self._paths.get, itertools.chain(keys, [_ANY_CALL])))
+        return next(itertools.chain.from_iterable(found), None)
 
 
 @attrs.define
 class _Comparison:
-    """The files that differ from those at a position, and those that must be compared again."""
+    """The files that differ from those at a position, and those that must be compared again.
+
+    Attributes:
+        differing: The files that count for a call whose uses are unknown.
+    """
 
     position: int
     unchecked: set[bytes]
     differing: set[bytes] = attrs.field(factory=set)
+    certain: _Changes = attrs.field(factory=_Changes)
+    doubtful: _Changes = attrs.field(factory=_Changes)
 
 
 class History:
@@ -63,12 +116,16 @@ class History:
 
     Attributes:
         position: That of the next event.
+        contents: The digests of the files that calls have read.
+        edited: The files whose content differs from what the previous run left, apart from those that calls return.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
         unconfirmed: The files for which it is uncertain whether a killed run has made a worker's append.
     """
 
-    def __init__(self, journal: Journal, run: int, started_ns: int) -> None:
+    def __init__(self, journal: Journal, run: int, started_ns: int, *, is_resumed: bool = False) -> None:
         self.position = run << RUN_SHIFT
+        self.contents: Final = Contents(journal, is_resumed=is_resumed)
+        self.edited: Final[set[bytes]] = set()
         self.overwritten: Final[set[bytes]] = set()
         self.unconfirmed: Final[set[bytes]] = set()
         self._has_own_tasks: Final = any(isinstance(one, Sent) and is_own_task(one.task) for one in journal.records)
@@ -101,7 +158,9 @@ class History:
         #: The paths that the program has opened for writing, and those of them that have not been examined since.
         self._own: Final[set[bytes]] = set()
         self.opened: Final[set[bytes]] = set()
-        self._comparisons: Final[dict[int, _Comparison]] = {}
+        self._comparisons: Final[dict[tuple[int, bool], _Comparison]] = {}
+        #: A call has stayed valid although some files have changed, so its neighbours may have had other effects.
+        self._has_diverged = False
         self._complete_interrupted()
 
     def note_write(self, name: str) -> None:
@@ -192,22 +251,19 @@ class History:
             if not is_repeated:
                 self._recheck(event.path)
 
-    def find_change(self, position: int, is_ignored: Callable[[bytes], bool]) -> bytes | None:
-        """Return a path that has changed since a position of an earlier run, if there is one."""
-        run = get_run(position)
-        if run not in self._comparisons:
-            self._comparisons[run] = _Comparison(position, set(self._by_path))
-        comparison = self._comparisons[run]
-        ends = sorted(bisect.bisect_left(self._earlier, one, key=_POSITION) for one in (position, comparison.position))
-        comparison.unchecked.update(event.path for event in self._earlier[ends[0] : ends[1]])
-        comparison.position = position
-        while comparison.unchecked:
-            path = comparison.unchecked.pop()
-            if self._is_unchanged(path, position) or is_ignored(path):
-                comparison.differing.discard(path)
-            else:
-                comparison.differing.add(path)
-        return next(iter(comparison.differing), None)
+    def find_change(self, position: int, keys: Collection[int] | None, exemptions: Exemptions) -> bytes | None:
+        """Return a path that has changed since a position of an earlier run, if a call depends on one.
+
+        ``keys`` are those of the call's uses. Without them, it may depend on any file.
+        """
+        comparison = self._compare(position, exemptions)
+        if keys is None:
+            return next(iter(comparison.differing), None)
+        path = comparison.certain.find(keys)
+        if path is None and (comparison.differing or self._has_diverged):
+            path = comparison.doubtful.find(keys)
+            self._has_diverged |= path is None
+        return path
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
         """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
@@ -218,8 +274,82 @@ class History:
                 self._replaced_inputs[run].append(self._unread.pop((run, checksum)))
         return [event.path for event in self._replaced_inputs[run] if position <= event.position]
 
-    def _is_unchanged(self, path: bytes, position: int) -> bool:
+    def _compare(self, position: int, exemptions: Exemptions) -> _Comparison:
+        key = (get_run(position), exemptions.is_local)
+        if key not in self._comparisons:
+            self._comparisons[key] = _Comparison(position, set(self._by_path))
+        comparison = self._comparisons[key]
+        ends = sorted(bisect.bisect_left(self._earlier, one, key=_POSITION) for one in (position, comparison.position))
+        comparison.unchecked.update(event.path for event in self._earlier[ends[0] : ends[1]])
+        comparison.position = position
+        while comparison.unchecked:
+            self._compare_path(comparison.unchecked.pop(), comparison, exemptions)
+        return comparison
+
+    def _compare_path(self, path: bytes, comparison: _Comparison, exemptions: Exemptions) -> None:
         events = self._by_path.get(path, [])
+        differs = not self._is_unchanged(path, events, comparison.position)
+        certain, doubtful = self._list_affected(path, events, comparison.position)
+        if differs:
+            certain.add(Use.STATUS)
+        if (certain or doubtful) and exemptions.is_ignored(path):
+            differs = False
+            certain = doubtful = set()
+        elif certain and exemptions.is_local_output(path):
+            differs = False
+            certain = set()
+        if differs:
+            comparison.differing.add(path)
+        else:
+            comparison.differing.discard(path)
+        comparison.certain.update(path, certain)
+        comparison.doubtful.update(path, doubtful)
+        if Use.WRITTEN in certain and self._is_edited(events):
+            self.edited.add(path)
+
+    def _is_edited(self, events: Sequence[Event]) -> bool:
+        last = events[-1]
+        count = bisect.bisect_left(events, self._start, key=_POSITION)
+        if is_call(last.author) or last.identity == NOT_A_FILE:
+            return False
+        return not self.contents.are_equal(last.path, events[count - 1].identity if count else ABSENT, last.identity)
+
+    def _list_affected(self, path: bytes, events: Sequence[Event], position: int) -> tuple[set[Use], set[Use]]:
+        """Return the uses for which a path's content has changed since a position, and those for which it may have."""
+        if not events or events[-1].position < position:
+            return set(), set()
+        events = self._drop_touches(events)
+        count = bisect.bisect_left(events, position, key=_POSITION)
+        seen = events[count - 1].identity if count else ABSENT
+        present = events[-1].identity
+        if self.contents.are_equal(path, seen, present):
+            return set(), set()
+        uses = {Use.READ, Use.STATUS}
+        if seen is None or present is None or min(seen.size_bytes, present.size_bytes) < 0:
+            uses.add(Use.LISTED)
+        doubtful = set() if self._is_as_left(events, count, get_run(position)) else uses
+        if not self._is_unchanged(path, events, position):
+            return {*uses, Use.WRITTEN}, doubtful
+        if path not in self._restored and any(event.author == PROGRAM for event in events[count:]):
+            return set(uses), doubtful
+        return set(), doubtful
+
+    def _is_as_left(self, events: Sequence[Event], count: int, run: int) -> bool:
+        """Return whether a path differs from its version after some events only by what their run did afterwards."""
+        if count and events[count - 1].run == run and is_call(events[count - 1].author):
+            return False  # that call would have restored its version, so it no longer writes the same
+        end = bisect.bisect_left(events, (run + 1) << RUN_SHIFT, key=_POSITION)
+        return end > 0 and self.contents.are_equal(events[0].path, events[end - 1].identity, events[-1].identity)
+
+    def _drop_touches(self, events: Sequence[Event]) -> list[Event]:
+        """Return a path's events without those in which someone has only changed its times."""
+        kept = [events[0]]
+        for event in events[1:]:
+            if event.author != OUTSIDE or not self.contents.are_equal(event.path, kept[-1].identity, event.identity):
+                kept.append(event)
+        return kept
+
+    def _is_unchanged(self, path: bytes, events: Sequence[Event], position: int) -> bool:
         count = bisect.bisect_left(events, position, key=_POSITION)
         if count == len(events):
             return True
@@ -324,6 +454,8 @@ class History:
             self._index(event)
 
     def _index(self, event: Event) -> None:
+        if event.path not in self._by_path:
+            self.contents.add_path(event.path)
         self._by_path[event.path].append(event)
         if event.offset is not None:
             self._appends[event.path][event.offset] = event.author
@@ -339,4 +471,6 @@ class History:
 def _identify_stamp(stamp: Stamp | None) -> Identity:
     if stamp is None:
         return ABSENT
-    return NOT_A_FILE if stamp is DIRECTORY else Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns)
+    if stamp is DIRECTORY:
+        return NOT_A_FILE
+    return Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns, mode=stamp.mode)

@@ -102,6 +102,9 @@ class LocalTasks:
         """
         return path in self.outputs and (task in self._tasks or self._is_intact(path, run))
 
+    def has_task(self, task: TaskKey) -> bool:
+        return task in self._tasks
+
     def is_complete(self, task: TaskKey) -> bool:
         return task in self._tasks and self._tasks[task][0].output is not None
 

@@ -16,6 +16,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from swarm.content.file_archive import digest_pieces, read_file
+from swarm.content.file_uses import TaskUses
 
 __all__: list[str] = []
 
@@ -25,7 +26,7 @@ OUTSIDE: Final = -1
 PROGRAM: Final = -2
 LENGTH_BYTES: Final = 4
 #: A larger file is recognized only by its times.
-_MAX_DIGESTED_BYTES: Final = 256_000_000
+MAX_DIGESTED_BYTES: Final = 256_000_000
 
 #: A job, and the number of one of its tasks.
 TaskKey = tuple[str, int]
@@ -57,6 +58,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
     modified_ns: int = 0
     changed_ns: int = 0
     digest: bytes | None = None
+    mode: int = 0
 
     def has_stamp(self, other: Identity) -> bool:
         is_simultaneous = self.modified_ns == other.modified_ns and self.changed_ns == other.changed_ns
@@ -133,11 +135,18 @@ class Sent(_Record, frozen=True):
 
 
 class Delivered(_Record, frozen=True):
-    """A task whose result the program has seen, its position, and ``EnvironmentReport.read_files``."""
+    """A task whose result the program has seen, its position, and two fields of its ``EnvironmentReport``."""
 
     task: TaskKey
     position: int = 0
     read_files: tuple[int, ...] = ()
+    uses: TaskUses | None = None
+
+
+class Digested(_Record, frozen=True):
+    """Versions of shared files that calls have read, with their digests."""
+
+    files: dict[bytes, Identity]
 
 
 class Changed(_Record, frozen=True):
@@ -184,7 +193,18 @@ class Discarded(_Record, frozen=True):
 
 
 Record = (
-    Started | Defined | Sent | Delivered | Changed | Opened | Witnessed | Returned | Discarded | Settings | Prepares
+    Started
+    | Defined
+    | Sent
+    | Delivered
+    | Changed
+    | Opened
+    | Witnessed
+    | Returned
+    | Discarded
+    | Settings
+    | Prepares
+    | Digested
 )
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
@@ -221,10 +241,10 @@ def identify(path: bytes, digest_from_ns: float) -> Identity:
     if not stat.S_ISREG(status.st_mode):
         return NOT_A_FILE
     digest = None
-    if status.st_ctime_ns >= digest_from_ns and status.st_size <= _MAX_DIGESTED_BYTES:
+    if status.st_ctime_ns >= digest_from_ns and status.st_size <= MAX_DIGESTED_BYTES:
         with contextlib.suppress(OSError):
             digest = digest_pieces(read_file(os.fsdecode(path), 0, status.st_size))
-    return Identity(status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest)
+    return Identity(status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest, status.st_mode)
 
 
 def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:

@@ -72,6 +72,7 @@ class Runs:
         hash_seed: A resumed run keeps that of the first.
         jobs: Those of the earlier runs.
         delivered: The earlier tasks whose results the program has seen.
+        uses: The shared files on which their calls depend, if their workers have reported that.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
         settings: Those of all runs, by their digest.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
@@ -85,6 +86,9 @@ class Runs:
         self.opened_ns: Final = time.time_ns()
         self.jobs: Final[set[str]] = set()
         self.delivered: Final[set[TaskKey]] = set()
+        self.uses: Final = {
+            one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
+        }
         self.changed_packages: Final[list[str | None]] = []
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
         self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
@@ -98,7 +102,7 @@ class Runs:
         self.ids: Final = itertools.count(run << RUN_SHIFT)
         self.hash_seed: Final = self._choose_hash_seed()
         self.journal.add(Started(self.hash_seed, packages, self.is_own))
-        self.history: Final = History(self.journal, run, STARTED_NS)
+        self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
         self.local_tasks: Final = LocalTasks(self.journal.records, min(self.journal.ended_ns, STARTED_NS))
         self.journal.records = []
 

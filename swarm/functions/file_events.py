@@ -1,0 +1,108 @@
+"""The operations on files that Python announces to audit hooks. All code that observes files uses this list."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import os
+from collections.abc import Iterator
+from typing import Any, Final
+
+__all__: list[str] = []
+
+
+class Operation(enum.Enum):
+    """What is about to happen to a path."""
+
+    READ = enum.auto()
+    #: A file is changed in place.
+    WRITE = enum.auto()
+    #: A file loses its content, or another takes its name.
+    REPLACE = enum.auto()
+    APPEND = enum.auto()
+    #: A file or a link is created, unless the path exists.
+    CREATE = enum.auto()
+    #: SQLite may read and write the file from now on.
+    CONNECT = enum.auto()
+    REMOVE = enum.auto()
+    #: A file or a directory gets another name.
+    MOVE = enum.auto()
+    MAKE_DIRECTORY = enum.auto()
+    REMOVE_DIRECTORY = enum.auto()
+    REMOVE_TREE = enum.auto()
+    ENTER = enum.auto()
+    LIST = enum.auto()
+    #: A directory is listed with ``os.scandir``, whose entries also give the status of its members.
+    SCAN = enum.auto()
+
+
+#: The operation on each of an event's first arguments. Any descriptors of their directories are its last ones.
+_OPERATIONS: Final = {
+    "os.chdir": (Operation.ENTER,),
+    "os.link": (Operation.READ, Operation.CREATE),
+    "os.listdir": (Operation.LIST,),
+    "os.mkdir": (Operation.MAKE_DIRECTORY,),
+    "os.remove": (Operation.REMOVE,),
+    "os.rename": (Operation.MOVE, Operation.REPLACE),
+    "os.rmdir": (Operation.REMOVE_DIRECTORY,),
+    "os.scandir": (Operation.SCAN,),
+    "os.symlink": (None, Operation.CREATE),
+    "shutil.rmtree": (Operation.REMOVE_TREE,),
+}
+FILE_EVENTS: Final = frozenset({"open", "os.truncate", "sqlite3.connect", *_OPERATIONS})
+#: A command may do anything to any file.
+COMMAND_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"})
+#: The operations that change nothing.
+READING: Final = frozenset({Operation.READ, Operation.ENTER, Operation.LIST, Operation.SCAN})
+#: A file that is opened without these flags is only read.
+WRITING_FLAGS: Final = os.O_ACCMODE | os.O_APPEND | os.O_EXCL | os.O_TRUNC
+
+
+def decode_event(event: str, args: tuple[Any, ...]) -> list[tuple[Operation, str]]:
+    """Return the operations of one of ``FILE_EVENTS``, apart from those that find their path through a descriptor."""
+    operations = []
+    with contextlib.suppress(OSError, TypeError, ValueError):  # the arguments are invalid, so the function will fail
+        for operation, path in _iter_operations(event, args):
+            if not isinstance(path, int):
+                operations.append((operation, os.fsdecode(path)))
+    return operations
+
+
+def decode_flags(flags: int) -> Iterator[Operation]:
+    """Yield the operations that some flags of ``os.open`` allow."""
+    if not flags & (os.O_WRONLY | os.O_TRUNC):
+        yield Operation.READ
+    if flags & os.O_APPEND:
+        yield Operation.APPEND
+    elif flags & os.O_EXCL:
+        yield Operation.CREATE
+    elif flags & os.O_TRUNC:
+        yield Operation.REPLACE
+    elif flags & os.O_ACCMODE:
+        yield Operation.WRITE
+
+
+def find_database(database: Any) -> str | None:
+    """Return the path in an argument of ``sqlite3.connect``, if it has one."""
+    path = os.fsdecode(database)
+    if path.startswith("file:"):
+        path = path.removeprefix("file:").partition("?")[0]
+    return None if path in ("", ":memory:") else path
+
+
+def _iter_operations(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Operation, Any]]:
+    if event == "open":
+        yield from ((operation, args[0]) for operation in decode_flags(args[2]))
+    elif event == "os.truncate":
+        path = os.readlink(f"/proc/self/fd/{args[0]}") if isinstance(args[0], int) else args[0]
+        yield from ((Operation.READ, path), (Operation.WRITE, path))
+    elif event == "sqlite3.connect":
+        if path := find_database(args[0]):
+            yield Operation.CONNECT, path
+    else:
+        operations = _OPERATIONS[event]
+        has_descriptors = len(args) > len(operations)
+        for index, operation in enumerate(operations):
+            descriptor = args[index - len(operations)] if has_descriptors else None
+            if operation is not None and descriptor in (None, -1):
+                yield operation, os.curdir if args[index] is None else args[index]
