@@ -28,6 +28,8 @@ from swarm.functions.wrappers import get_package, iter_frames
 
 __all__: list[str] = []
 
+#: The events are read once Python has opened this many further files, so that their queue does not overflow.
+_BATCH: Final = 2 * MAX_PATHS
 #: These list the program's directory, but only look for modules and their metadata.
 _PACKAGE_FINDERS: Final = frozenset(
     {"_frozen_importlib_external", "importlib", "importlib_metadata", "pkg_resources", "pkgutil"}
@@ -105,10 +107,14 @@ class FileRecorder:
         connected = self._unresolved[Access.DATABASE]
 
         def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if event not in FILE_EVENTS or self._paused == get_ident():
+            if event not in FILE_EVENTS:
                 return
             if event == "open" and type(args[0]) is str and not args[2] & WRITING_FLAGS:
                 read.add(args[0])
+                if not len(read) % _BATCH:
+                    self._mute_busy()
+            elif self._paused == get_ident():
+                return
             elif event == "sqlite3.connect" and type(args[0]) is str and ":" not in args[0]:
                 connected.add(args[0])
             else:
@@ -157,6 +163,7 @@ class FileRecorder:
                     watcher.read()
                     own |= watcher.watch_new()
             self._collect(own, lists_all=lists_all)
+            self._unresolved[Access.READ].clear()  # inotify has seen those of other threads
             self._paused = None
 
     def note(self, operation: Operation, file: str) -> None:
@@ -312,17 +319,24 @@ class FileRecorder:
             self._databases[directory].update(names)
 
     def _resolve(self) -> None:
-        """Examine the unresolved paths. Those in one directory are treated together, if there are many."""
+        """Examine the unresolved paths. Those in one directory are treated together."""
         for access, unresolved in self._unresolved.items():
             files = unresolved.copy()  # other threads may be adding to it
             unresolved.difference_update(files)
             for start, names in _group_by_directory(files).items():
-                if len(names) > MAX_PATHS and (directory := self._find_shared(start or os.curdir)):
-                    self._add_access(access, directory, names)
-                    self._uses[Use.READ].add(directory + MEMBERS)
+                directory = self._find_shared(start or os.curdir)
+                if directory is None:  # a file may be shared by itself
+                    for name in names:
+                        self.note(Operation.READ if access is Access.READ else Operation.CONNECT, start + name)
                     continue
-                for name in names:
-                    self.note(Operation.READ if access is Access.READ else Operation.CONNECT, start + name)
+                self._add_access(access, directory, names)
+                paths = [directory + MEMBERS] if len(names) > MAX_PATHS else [f"{directory}/{name}" for name in names]
+                self._uses[Use.READ].update(paths)
+
+    def _mute_busy(self) -> None:
+        if self._paused is None and (watcher := self._watcher) is not None:
+            with self._watcher_lock, self._survive_errors():
+                watcher.read(mutes=True)
 
     def _collect(self, ignored: Collection[str] = (), *, lists_all: bool = False) -> None:
         if (watcher := self._watcher) is None:

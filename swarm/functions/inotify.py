@@ -52,10 +52,17 @@ class OpenWatcher:
         self._outer: Final[set[int]] = set()
         self._parents: Final = {os.path.dirname(root) for root in roots}
         self._unwatched: Final[list[str]] = []
+        self._muted: Final[list[str]] = []
 
-    def read(self) -> None:
-        """Add the waiting events to ``opened`` and ``listed``."""
+    def read(self, *, mutes: bool = False) -> None:
+        """Add the waiting events to ``opened`` and ``listed``.
+
+        Args:
+            mutes: Get no more events from the directories that have had too many, until the next ordinary call.
+        """
         self._check_descriptor()
+        while self._muted and not mutes:
+            self._change_watch(self._muted.pop(), _OPEN)
         names: dict[int, set[bytes]] = collections.defaultdict(set)
         with contextlib.suppress(BlockingIOError):
             while True:
@@ -63,6 +70,9 @@ class OpenWatcher:
         for watch, members in names.items():
             if len(members) > MAX_PATHS and watch not in self._outer:
                 self.opened.add(self._paths[watch] + MEMBERS)
+                if mutes:
+                    self._muted.append(self._paths[watch])
+                    self._change_watch(self._paths[watch], 0)
             else:
                 self.opened.update(filter(None, (self._find_path(watch, name) for name in members)))
 
@@ -97,8 +107,12 @@ class OpenWatcher:
         if not os.path.samestat(self._status, posix.fstat(self._descriptor)):
             raise OSError(errno.EBADF, "a call has closed the descriptor, and opened another file")
 
-    def _add_watch(self, path: str) -> int:
-        mask = _OPEN | _CREATE | _MOVED_TO | _ONLY_DIRECTORY
+    def _change_watch(self, path: str, events: int) -> None:
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # a new directory will get a new watch
+            self._add_watch(path, events)
+
+    def _add_watch(self, path: str, events: int = _OPEN) -> int:
+        mask = events | _CREATE | _MOVED_TO | _ONLY_DIRECTORY
         watch = self._check(self._libc.inotify_add_watch(self._descriptor, os.fsencode(path), mask))
         self._paths[watch] = path.rstrip("/")
         return watch
