@@ -19,9 +19,13 @@ class Operation(enum.Enum):
     WRITE = enum.auto()
     #: A file loses its content, or another takes its name.
     REPLACE = enum.auto()
+    #: A file is cut, so the result depends on what it had.
+    TRUNCATE = enum.auto()
     APPEND = enum.auto()
-    #: A file or a link is created, unless the path exists.
+    #: A file is created, unless the path exists.
     CREATE = enum.auto()
+    #: The same for a link, through which other paths may change.
+    LINK = enum.auto()
     #: SQLite may read and write the file from now on.
     CONNECT = enum.auto()
     REMOVE = enum.auto()
@@ -39,14 +43,14 @@ class Operation(enum.Enum):
 #: The operation on each of an event's first arguments. Any descriptors of their directories are its last ones.
 _OPERATIONS: Final = {
     "os.chdir": (Operation.ENTER,),
-    "os.link": (Operation.READ, Operation.CREATE),
+    "os.link": (Operation.READ, Operation.LINK),
     "os.listdir": (Operation.LIST,),
     "os.mkdir": (Operation.MAKE_DIRECTORY,),
     "os.remove": (Operation.REMOVE,),
     "os.rename": (Operation.MOVE, Operation.REPLACE),
     "os.rmdir": (Operation.REMOVE_DIRECTORY,),
     "os.scandir": (Operation.SCAN,),
-    "os.symlink": (None, Operation.CREATE),
+    "os.symlink": (None, Operation.LINK),
     "shutil.rmtree": (Operation.REMOVE_TREE,),
 }
 FILE_EVENTS: Final = frozenset({"open", "os.truncate", "sqlite3.connect", *_OPERATIONS})
@@ -72,14 +76,14 @@ def decode_flags(flags: int) -> Iterator[Operation]:
     """Yield the operations that some flags of ``os.open`` allow."""
     if not flags & (os.O_WRONLY | os.O_TRUNC):
         yield Operation.READ
-    if flags & os.O_APPEND:
-        yield Operation.APPEND
-    elif flags & os.O_EXCL:
+    if flags & os.O_EXCL and not flags & os.O_APPEND:
         yield Operation.CREATE
     elif flags & os.O_TRUNC:
         yield Operation.REPLACE
-    elif flags & os.O_ACCMODE:
+    elif flags & os.O_ACCMODE and not flags & os.O_APPEND:
         yield Operation.WRITE
+    if flags & os.O_APPEND:
+        yield Operation.APPEND
 
 
 def find_database(database: Any) -> str | None:
@@ -94,8 +98,7 @@ def _iter_operations(event: str, args: tuple[Any, ...]) -> Iterator[tuple[Operat
     if event == "open":
         yield from ((operation, args[0]) for operation in decode_flags(args[2]))
     elif event == "os.truncate":
-        path = os.readlink(f"/proc/self/fd/{args[0]}") if isinstance(args[0], int) else args[0]
-        yield from ((Operation.READ, path), (Operation.WRITE, path))
+        yield Operation.TRUNCATE, os.readlink(f"/proc/self/fd/{args[0]}") if isinstance(args[0], int) else args[0]
     elif event == "sqlite3.connect":
         if path := find_database(args[0]):
             yield Operation.CONNECT, path

@@ -61,10 +61,11 @@ _ACCESSES: Final = {
     Operation.REPLACE: Access.WRITE,
     Operation.REMOVE: Access.WRITE,
     Operation.CREATE: Access.READ | Access.WRITE,
+    Operation.TRUNCATE: Access.READ | Access.WRITE,
     Operation.APPEND: Access.APPEND,
     Operation.CONNECT: Access.DATABASE,
 }
-_READS: Final = frozenset({Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE})
+_READS: Final = frozenset({Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.TRUNCATE})
 
 
 class FileRecorder:

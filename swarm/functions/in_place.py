@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from swarm.content.layout import Layout, find_root
 from swarm.errors import ConfigurationError
+from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, Operation, decode_event
 from swarm.functions.unshared import read_mounts
 from swarm.functions.wrappers import find_caller
 
@@ -23,9 +24,7 @@ __all__: list[str] = []
 #: A worker sets this for such a process, to a JSON list of the paths that are known to be shared, and ``records``.
 IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
 _NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
-#: The audit events that destroy a file, and the position of its path among their arguments.
-_DESTROYERS: Final = {"open": 0, "os.remove": 0, "os.rename": 1, "os.truncate": 0, "shutil.rmtree": 0}
-_COMMANDS: Final = frozenset({"os.system", "subprocess.Popen"})
+_DESTRUCTIVE: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE, Operation.REPLACE, Operation.TRUNCATE})
 
 
 class InPlace:
@@ -95,21 +94,22 @@ class InPlace:
     @functools.cache  # noqa: B019 -- a process has one instance
     def _install_hook(self) -> None:
         def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if self._is_fork is not None and (event in _DESTROYERS or event in _COMMANDS) and self._is_fork():
+            if self._is_fork is not None and (event in FILE_EVENTS or event in COMMAND_EVENTS) and self._is_fork():
                 self._check(event, args)
 
         sys.addaudithook(audit)
 
     def _check(self, event: str, args: tuple[Any, ...]) -> None:
-        if event in _COMMANDS:
+        if event in COMMAND_EVENTS:
             caller = find_caller()
             if caller is not None and caller.f_code.co_filename in self._copies:
                 _refuse("run a command")
             return
-        target = args[_DESTROYERS[event]]
-        if isinstance(target, int) or (event == "open" and not args[2] & os.O_TRUNC):
-            return
-        path = os.path.abspath(os.fsdecode(target))
+        for operation, file in decode_event(event, args):
+            if operation in _DESTRUCTIVE:
+                self._protect(os.path.abspath(file))
+
+    def _protect(self, path: str) -> None:
         is_cache = "/__pycache__/" in path or "/." in path.removeprefix(self.layout.directory)
         if not is_cache and self.is_shared(path) and not path.startswith("/dev/") and os.path.lexists(path):
             _refuse(f"replace {os.path.relpath(path)}")

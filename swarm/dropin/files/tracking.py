@@ -21,6 +21,7 @@ from typing import Any, Final
 from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.files.listing import DIRECTORY, Listing, Stamp
+from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, READING, WRITING_FLAGS, Operation, decode_event
 
 __all__: list[str] = []
 
@@ -28,19 +29,7 @@ __all__: list[str] = []
 _MAX_PAUSE_S: Final = 0.1
 #: The files that were opened last may still be open, so they are checked for every call.
 _RECENT_FILES: Final = 4
-#: The audit events that change files, and the number of their first arguments that are paths.
-_WRITES: Final = {
-    "open": 1,
-    "os.mkdir": 1,
-    "os.remove": 1,
-    "os.rename": 2,
-    "os.rmdir": 1,
-    "os.truncate": 1,
-    "sqlite3.connect": 1,
-}
-#: After these, any file may have changed.
-_UNKNOWN_WRITES: Final = frozenset({"os.link", "os.symlink", "os.system", "subprocess.Popen"})
-_DELETIONS: Final = frozenset({"os.remove", "shutil.rmtree"})
+_DELETIONS: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE})
 
 #: These get each shared file or directory that the program itself is about to delete. An exception prevents that.
 BEFORE_DELETION: Final[list[Callable[[str], None]]] = []
@@ -97,8 +86,8 @@ class Tracker:
     def request_listing(self) -> None:
         self._needs_listing = True
 
-    def note_write(self, file: Any, *, removes_directory: bool) -> None:
-        path = self.layout.resolve(os.fsdecode(file))
+    def note_write(self, file: str, *, removes_directory: bool) -> None:
+        path = self.layout.resolve(file)
         if find_root(path, self.layout.shared):
             with LOCK:
                 self._needs_listing |= removes_directory
@@ -162,12 +151,10 @@ def _install_hook() -> None:
     sys.addaudithook(_audit)
 
 
-def _announce_deletion(args: tuple[Any, ...]) -> None:
-    if getattr(_thread, "is_applying", False) or args[-1] not in (None, -1):
-        return
+def _announce_deletion(file: str) -> None:
     try:
-        directory, name = os.path.split(os.path.abspath(os.fsdecode(args[0])))
-    except (OSError, TypeError):  # the deletion itself will fail
+        directory, name = os.path.split(os.path.abspath(file))
+    except OSError:  # the deletion itself will fail
         return
     path = os.path.join(os.path.realpath(directory), name)
     if any(find_root(path, tracker.layout.shared) for tracker in _list_trackers()):
@@ -176,21 +163,28 @@ def _announce_deletion(args: tuple[Any, ...]) -> None:
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if event in _DELETIONS:
-        _announce_deletion(args)
-    if event not in _WRITES and event not in _UNKNOWN_WRITES:
-        return
-    if getattr(_thread, "is_applying", False) or (event == "open" and not args[2] & os.O_ACCMODE):
-        return
-    if event in ("os.remove", "os.rmdir") and args[-1] not in (None, -1):
-        return  # the path is relative to a descriptor; rmtree ends with one that is not
+    if event not in FILE_EVENTS:
+        if event in COMMAND_EVENTS and not getattr(_thread, "is_applying", False):
+            _request_listings()
+    elif (event != "open" or args[2] & WRITING_FLAGS) and not getattr(_thread, "is_applying", False):
+        for operation, file in decode_event(event, args):
+            _note_operation(operation, file)
+
+
+def _note_operation(operation: Operation, file: str) -> None:
+    if operation in _DELETIONS:
+        _announce_deletion(file)
+    if operation is Operation.LINK or (operation is Operation.MOVE and os.path.isdir(file)):
+        _request_listings()
+    elif operation not in READING and operation is not Operation.REMOVE_TREE:  # that ends with REMOVE_DIRECTORY
+        for tracker in _list_trackers():
+            with contextlib.suppress(OSError):  # the working directory is gone
+                tracker.note_write(file, removes_directory=operation is Operation.REMOVE_DIRECTORY)
+
+
+def _request_listings() -> None:
     for tracker in _list_trackers():
-        if event in _UNKNOWN_WRITES or (event == "os.rename" and os.path.isdir(args[0])):
-            tracker.request_listing()
-            continue
-        with contextlib.suppress(OSError, TypeError):  # it is a descriptor, or the working directory is gone
-            for file in args[: _WRITES[event]]:
-                tracker.note_write(file, removes_directory=event == "os.rmdir")
+        tracker.request_listing()
 
 
 os.register_at_fork(after_in_child=_trackers.clear)

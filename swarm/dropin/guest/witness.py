@@ -38,6 +38,7 @@ from swarm.dropin.resuming.records import (
     identify,
     observe,
 )
+from swarm.functions.file_events import FILE_EVENTS, Operation, decode_event, decode_flags, find_database
 from swarm.functions.wrappers import SCRIPT_SUFFIXES, SHELL_WORD, Announcer, declare_support, find_caller, watch_method
 
 __all__: list[str] = []
@@ -63,7 +64,14 @@ _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: The functions that can append to a file. They stay wrapped when recording stops.
 _APPENDERS: Final = ("open", "system")
 _OPEN: Final = FUNCTIONS[0]
-_AUDITED: Final = frozenset({"open", "os.listdir", "os.mkdir", "os.remove", "os.rename", "os.scandir", "os.system"})
+#: The kind of event for each operation. All others are writes.
+_KINDS: Final = {
+    Operation.READ: "file",
+    Operation.APPEND: "append",
+    Operation.CONNECT: "database",
+    Operation.LIST: "listing",
+    Operation.SCAN: "scan",
+}
 
 
 class Witness:
@@ -265,8 +273,8 @@ class Witness:
         """Observe the functions that cannot be wrapped. This is a last resort, because a hook slows down ``id()``."""
 
         def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if event in _AUDITED and self._index is not None:
-                with contextlib.suppress(TypeError, ValueError):  # it is a descriptor
+            if (event in FILE_EVENTS or event == "os.system") and self._index is not None:
+                with contextlib.suppress(OSError, TypeError, ValueError):  # the function will fail
                     self._on_audit(event, args)
 
         if self.is_recording and not self._is_auditing:
@@ -274,15 +282,14 @@ class Witness:
             sys.addaudithook(audit)
 
     def _on_audit(self, event: str, args: tuple[Any, ...]) -> None:
-        if event == "open":
-            self._on_os_open(args[0], args[2])
-        elif event == "os.system":
+        if event == "os.system":
             self._on_command(None, args[0])
-        elif event in ("os.listdir", "os.scandir"):
-            self._on_event("listing" if event == "os.listdir" else "scan", os.fspath(args[0] or os.curdir))
-        elif args[-1] in (None, -1):  # otherwise, the path is relative to a descriptor
-            for path in args[: 2 if event == "os.rename" else 1]:
-                self._on_change(path)
+        elif event == "os.chdir":
+            self._forget_events()
+        else:
+            operations = {path: operation for operation, path in decode_event(event, args)}  # an update is a write
+            for path, operation in operations.items():
+                self._on_event(_KINDS.get(operation, "write"), path)
 
     def _on_open(self, file: Any, mode: str = "r", *_args: object, **_options: object) -> None:
         if "a" in mode:
@@ -291,10 +298,9 @@ class Witness:
             self._on_event("file" if "r" in mode and "+" not in mode else "write", os.fspath(file))
 
     def _on_os_open(self, path: Any, flags: int, *_args: object, dir_fd: int | None = None, **_options: object) -> None:
-        if dir_fd is None and not flags & os.O_ACCMODE:
-            self._on_event("file", os.fspath(path))
-        elif dir_fd is None:
-            self._on_event("append" if flags & os.O_APPEND else "write", os.fspath(path))
+        if dir_fd is None:
+            *_, operation = decode_flags(flags)
+            self._on_event(_KINDS.get(operation, "write"), os.fspath(path))
 
     def _on_status(self, path: Any, *_args: object, dir_fd: int | None = None, **_options: object) -> None:
         if dir_fd is None:
@@ -359,9 +365,9 @@ class Witness:
             # DirEntry.stat() is not seen.
             self._named += (os.path.abspath(os.path.join(name, entry)) for entry in os.listdir(name))
         elif kind == "database":
-            path = name.removeprefix("file:").partition("?")[0]
-            self._note_path("file", path)  # later calls may use the same connection
-            self._note_write(path, is_appended=False)
+            if path := find_database(name):
+                self._note_path("file", path)  # later calls may use the same connection
+                self._note_write(path, is_appended=False)
         else:
             if caller.f_code.co_name == "mkdtemp":
                 self._temporary.append(os.path.abspath(name))

@@ -26,7 +26,7 @@ from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.writing import KEPT_S, Conflict, Transaction
 from swarm.dropin.lanes import returned_files
 from swarm.dropin.options import parse_options
-from swarm.dropin.resuming.history import History
+from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import OWN_PREFIX, Sent
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import Status
@@ -152,7 +152,7 @@ def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
         path.write_text("saved")
         raise Conflict(str(path))
     resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
-    assert resumed.find_change(position, lambda _: False) == bytes(path)
+    assert resumed.find_change(position, None, Exemptions(False, lambda _: False, lambda _: False)) == bytes(path)
 
 
 @pytest.mark.parametrize(
