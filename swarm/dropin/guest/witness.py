@@ -24,6 +24,7 @@ from typing import Any, Final
 from swarm.content.layout import find_root
 from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.guest.bindings import FUNCTIONS, find_bindings, is_library
+from swarm.dropin.guest.reads import Reads
 from swarm.dropin.resuming.records import (
     ABSENT,
     Begun,
@@ -48,6 +49,8 @@ UNRECORDED: Final = -1
 #: Without ``--resume``, recording may take this long, and this share of the time in calls.
 _FREE_S: Final = 0.1
 _MAX_TIME_SHARE: Final = 0.03
+#: With less time left than this, a process no longer tells its calls' inputs apart.
+_DIVIDING_S: Final = 0.05
 #: Estimates for the work that is too short to measure, or that must be judged in advance.
 _EVENT_S: Final = 1.5e-6
 _WRITE_S: Final = 0.4e-6
@@ -75,7 +78,7 @@ _KINDS: Final = {
 
 
 class Witness:
-    """The observer of this process. What it has read once may be cached, so that counts for all later calls.
+    """The observer of this process.
 
     Args:
         journal: The path of the journal.
@@ -102,8 +105,10 @@ class Witness:
         #: The events of the current task, with their arguments as they were given. Each is examined once.
         self._noted: Final[set[tuple[str, Any]]] = set()
         self._real_directories: Final[dict[str, str]] = {}
-        self._seen: Final[dict[tuple[str, bytes], Identity]] = {}
-        self._read: list[Observation] = []
+        #: Those of them that are reads of the current call.
+        self._noted_reads: Final[list[tuple[str, Any]]] = []
+        self._seen: Final[dict[tuple[str, bytes], Observation]] = {}
+        self._reads: Final = Reads()
         #: The files that have been written since the last record, and the task that has announced each.
         self._written: dict[bytes, TaskKey | None] = {}
         self._output: dict[int, list[tuple[str, Any]]] = {}
@@ -140,11 +145,14 @@ class Witness:
         written = {path: identify(path, math.inf) for path in list(self._written)}
         is_complete = self.is_recording and self._output_bytes <= _MAX_OUTPUT_BYTES
         output = self._output if is_complete else None
-        records: list[Record] = [Witnessed(task, self._read, written, output, is_abandoned=not self.is_recording)]
+        records: list[Record] = [
+            Witnessed(task, self._reads.lasting, written, output, not self.is_recording, self._reads.own)
+        ]
         if values is not None and is_complete and self._journal.has_room(len(values)):
             records.insert(0, Returned(task, values))
         if self._journal.append(*records):
-            self._read = []
+            self._reads.lasting = []
+        self._reads.own = {}
         self._written = {}
         self._output = {}
         self._output_bytes = 0
@@ -165,6 +173,7 @@ class Witness:
         self._credited_at = ended_at
         if self._texts:
             self._collect_output()
+        index = self._index
         self._index = None
         named = self._named
         self._named = []
@@ -174,6 +183,11 @@ class Witness:
             if self.is_recording and identify(os.fsencode(path), math.inf).size_bytes >= 0:
                 self._note_path("file", path)
             ended_at = self._spend_since(ended_at)
+        if self._left_s < _DIVIDING_S:
+            self._reads.stop_dividing()
+        if self._task is not None and index is not None and self._reads.end_call(index, arguments):
+            self._noted.difference_update(self._noted_reads)
+        self._noted_reads.clear()
         if self._temporary:
             self._temporary = []
             self._forget_events()
@@ -346,6 +360,8 @@ class Witness:
             is_wanted = _is_program if is_test else functools.partial(_is_relevant, kind)
             if caller is not None and is_wanted(caller) and self._note_event(kind, os.fsdecode(name), caller):
                 self._noted.add((kind, name))
+                if kind in ("file", "database", "scan"):
+                    self._noted_reads.append((kind, name))
             self._spend(monotonic() - started_at + _EVENT_S)
 
     def _forget_events(self, *_args: object, **_options: object) -> None:
@@ -406,13 +422,14 @@ class Witness:
 
     def _note(self, kind: str, name: bytes) -> Identity:
         identity = observe(kind, name, math.inf)
-        if self._seen.get((kind, name)) != identity:
-            self._seen[kind, name] = identity
+        observation = self._seen.get((kind, name))
+        if observation is None or not _is_same(observation.identity, identity):
             # Without a digest, a file counts as changed when the resumed program writes it again.
             is_affordable = identity.size_bytes < self._count_left_s() / 2 * _DIGESTED_BYTES_PER_S
             if identity.changed_ns >= self._started_ns and is_affordable:
                 identity = observe(kind, name, 0)
-            self._read.append(Observation(kind, name, identity))
+            observation = self._seen[kind, name] = Observation(kind, name, identity)
+        self._reads.add(observation, is_lasting=self._task is None or kind == "variable")
         return identity
 
     def _wrap_write(self, stream: str, write: Callable[[str], int]) -> Callable[[str], int]:
@@ -521,6 +538,11 @@ def _is_program(caller: FrameType) -> bool:
     if module.startswith("swarm."):
         return module in _RUNNERS
     return _matters(caller.f_code.co_filename)
+
+
+def _is_same(known: Identity, present: Identity) -> bool:
+    """Compare two identities, of which only the first may have a file's digest."""
+    return known.has_stamp(present) and present.digest in (None, known.digest)
 
 
 def _is_link(path: str) -> bool:

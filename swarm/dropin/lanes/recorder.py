@@ -199,7 +199,7 @@ class Recorder:
         local_tasks = self.runs.local_tasks
         if package := self.runs.changed_packages[attempt.run]:
             return f"the package {package}"
-        name = local_tasks.find_change(attempt.task, is_script_or_log)
+        name = local_tasks.find_change(attempt.task, attempt.place, is_script_or_log)
         if name is None and self._position is not None:
             uses = self.runs.uses.get(attempt.task)
             exemptions = Exemptions(

@@ -44,6 +44,10 @@ class _Output:
     identity: Identity = ABSENT
     #: The last run in which a call did more than append to it.
     run: int = 0
+    #: The last run in which one changed it in any way.
+    changed_run: int = 0
+    #: The last run in which it was written by a task whose inputs have changed since.
+    outdated_run: int = 0
     #: The tasks of the last run that were interrupted while they wrote it.
     writers: set[TaskKey] = attrs.field(factory=set)
     #: If calls append to it, and it was intact when this run began: its size then, and the digest of its end.
@@ -77,6 +81,8 @@ class LocalTasks:
         #: The number of each job's observations that are known to hold.
         self._checked: Final[collections.Counter[str]] = collections.Counter()
         self._verdicts: Final[dict[TaskKey, bytes | None]] = {}
+        #: The last run that has a task whose inputs have changed.
+        self._outdated_run = 0
         self._checked_at = 0.0
         self._checking_s = 0.0
         run = 0
@@ -122,13 +128,21 @@ class LocalTasks:
             self._checked_at = time.monotonic()
             self._checking_s = 0.0
 
-    def find_change(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
-        """Return the name of a file or a variable that has changed since a task finished, if there is one."""
-        if task in self._tasks and task not in self._verdicts:
-            started_at = time.monotonic()
+    def find_change(self, task: TaskKey, index: int, is_ignored: Callable[[bytes], bool]) -> bytes | None:
+        """Return the name of a file or a variable that has changed since a task's call finished, if there is one."""
+        if task not in self._tasks:
+            return None
+        started_at = time.monotonic()
+        if task not in self._verdicts:
             self._verdicts[task] = self._compare(task, is_ignored)
-            self._checking_s += time.monotonic() - started_at
-        return self._verdicts.get(task)
+        record, run, _ = self._tasks[task]
+        changed = (one.name for one in record.own.get(index, ()) if not (self._holds(one, run) or is_ignored(one.name)))
+        if name := next(changed, None):
+            self._outdated_run = max(self._outdated_run, run)
+            for path in record.written:
+                self.outputs[path].outdated_run = max(self.outputs[path].outdated_run, run)
+        self._checking_s += time.monotonic() - started_at
+        return name or self._verdicts[task]
 
     def print_output(self, task: TaskKey, index: int) -> None:
         for stream, data in (self._tasks[task][0].output or {}).get(index, ()):
@@ -138,6 +152,7 @@ class LocalTasks:
     def _add_opened(self, record: Opened, run: int) -> None:
         output = self.outputs.setdefault(record.path, _Output())
         output.writers = {record.task, *(task for task in output.writers if task[0] == record.task[0])}
+        output.changed_run = run
         if record.is_appended:
             self.appended[record.task] = record.path
         else:
@@ -189,7 +204,12 @@ class LocalTasks:
         if any(observation.identity.matches(observe(observation.kind, observation.name, ns)) for ns in (math.inf, 0)):
             return True
         path = os.path.realpath(observation.name)
-        return observation.kind == "file" and path in self.outputs and self._is_intact(path, run)
+        if observation.kind != "file" or (output := self.outputs.get(path)) is None:
+            return False
+        # A later call may have replaced the version that was read. That does not excuse it if its author runs again.
+        if output.outdated_run >= run or (output.changed_run > run and self._outdated_run >= run):
+            return False
+        return self._is_intact(path, run)
 
     def _is_intact(self, path: bytes, run: int) -> bool:
         output = self.outputs[path]

@@ -171,12 +171,15 @@ class Witnessed(_Record, frozen=True):
     """The end of a local task."""
 
     task: TaskKey
+    #: These count for the later tasks of its job too.
     read: list[Observation]
     written: dict[bytes, Identity]
     #: The name of a stream and some text, by the index of the call. None if there was too much.
     output: dict[int, list[tuple[str, bytes]]] | None
     #: Its process had stopped recording, because that took too long. It has no output either.
     is_abandoned: bool = False
+    #: The further observations that count for single calls, by their indexes.
+    own: dict[int, list[Observation]] = {}
 
 
 class Returned(_Record, frozen=True):

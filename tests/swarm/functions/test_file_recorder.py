@@ -72,7 +72,7 @@ def test_each_way_to_use_a_file_is_recorded(record, tmp_path):
         ("list(os.scandir('data/sub'))", Use.STATUS, "data/sub/c"),
         ("os.makedirs('data/sub/new/deep'); open('data/sub/new/deep/d', 'w')", Use.WRITTEN, "data/sub/new"),
         ("os.system('cat data/sub/new/deep/*')", Use.READ, "data/sub/new/deep/d"),
-        ("[open(f'data/sub/{number}', 'w+') for number in range(600)]", Use.READ, "data/sub/any"),
+        ("[open(f'data/{number}', 'w+') for number in range(600)]", Use.READ, "data/any"),
     ]
     uses = record("list(importlib.metadata.distributions(path=['data']))", *(call for call, _, _ in calls))
     assert not depends(uses, 0, Use.LISTED, tmp_path / "data/new")

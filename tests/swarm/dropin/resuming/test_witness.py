@@ -123,6 +123,21 @@ def test_each_task_checks_a_file_again(record):
     assert [len(one.read) for one in records if isinstance(one, Witnessed)] == [1, 0, 0, 1]
 
 
+def test_a_call_depends_only_on_its_own_inputs_and_on_what_may_be_cached(record, tmp_path):
+    calls = """
+    pass
+with witness.watch_task(("job", 1)):
+    for index, name in enumerate(["data", "helper.py", "data"]):
+        with witness.watch_call(index, (len, name)):
+            open(name), open("folder/data")
+"""
+    tasks = LocalTasks(record(calls), 0)
+    for name, expected in {"data": [True, False, True], "folder/data": [True, True, True]}.items():
+        (tmp_path / name).write_text("new")
+        tasks.begin_submission(starts_map=True)
+        assert [bool(tasks.find_change(("job", 1), index, lambda _: False)) for index in range(3)] == expected
+
+
 def test_a_temporary_directory_is_not_an_input(record):
     assert record("os.listdir(tempfile.mkdtemp(dir='.'))")[-1].read == []
 
