@@ -152,10 +152,12 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
     assert (repeated, "changed" in messages) == (set(), False), messages
 
 
-@pytest.mark.parametrize(("options", "steps", "seed"), [("--no-local", 4, 80), ("--with-local", 2, 81)])
-def test_no_change_to_the_files_leaves_a_stale_result(caller, options, steps, seed):
+@pytest.mark.parametrize(("lanes", "steps", "seed"), [("workers", 4, 80), ("both", 3, 81)])
+def test_no_change_to_the_files_leaves_a_stale_result(caller, lanes, steps, seed):
     rng = random.Random(seed)
-    directory = create_inputs(caller, f"changes{options}{seed}")
+    directory = create_inputs(caller, f"changes-{lanes}-{seed}")
+    if lanes == "both":
+        (directory / "unshared").touch()
     data = directory / "data"
     for step in range(steps):
         changes = {rng.choice(sorted(data.rglob("*"))): rng.choice(["edit", "edit", "touch"]) for _ in range(2)}
@@ -169,7 +171,7 @@ def test_no_change_to_the_files_leaves_a_stale_result(caller, options, steps, se
                 write_input(path, rng.randint(0, 2))
         reference = shutil.copytree(directory, caller.home / f"{directory.name}-{step}")
         expected, _ = json.loads(caller.run("env", "-C", reference, "python", "-B", "readers.py").stdout)
-        values, _, messages = run_readers(caller, directory, options, "readers.py")
+        values, _, messages = run_readers(caller, directory, "readers.py")
         assert values == expected, (step, changes, messages)
 
 

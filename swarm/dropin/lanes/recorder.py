@@ -38,6 +38,7 @@ _program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), subm
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
 _announced: Final[set[str]] = set()
+_shown: Final[set[bytes]] = set()
 
 
 def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
@@ -73,9 +74,9 @@ def announce_changes(runs: Runs) -> None:
     """Name the files that have been found to differ since the last announcement, and say what that has cost."""
     with LOCK:
         causes = {name: function for name, function in _causes.items() if name not in _announced}
-        edited = set(map(_show, runs.history.edited))
-        names = [*causes, *sorted(edited - causes.keys() - _announced)]
-        runs.history.edited.clear()
+        edited = runs.history.edited - _shown
+        _shown.update(edited)
+        names = [*causes, *sorted(set(map(_show, edited)) - causes.keys() - _announced)]
         _announced.update(names)
     if not names:
         return

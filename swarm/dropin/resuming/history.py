@@ -258,7 +258,8 @@ class History:
         """
         comparison = self._compare(position, exemptions)
         if keys is None:
-            return next(iter(comparison.differing), None)
+            edited = (path for path in self.edited if path in comparison.differing)  # the others may be their effects
+            return next(itertools.chain(edited, comparison.differing), None)
         path = comparison.certain.find(keys)
         if path is None and (comparison.differing or self._has_diverged):
             path = comparison.doubtful.find(keys)

@@ -4,7 +4,6 @@ import json
 import multiprocessing
 import os
 import sys
-import time
 from pathlib import Path
 
 import reading
@@ -15,11 +14,12 @@ def read_item(way, argument):
 
 
 def read_other(way, _number):
-    time.sleep(0.05)  # workers get some calls, even if this machine shares them
     return reading.read_other(way), os.urandom(8).hex()
 
 
 def produce(number):
+    if number == 2:
+        os.path.exists("unshared")  # if that exists, the call runs on the program's machine
     if value := reading.python(f"data/items/{number}"):
         Path(f"results/{number}").write_text(str(value))
     return value, os.urandom(8).hex()
