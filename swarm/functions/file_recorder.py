@@ -11,6 +11,7 @@ import contextlib
 import enum
 import itertools
 import os
+import re
 import sys
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -40,6 +41,9 @@ _PATH_MODULES: Final = frozenset({"genericpath", "glob", "os", "pathlib", "posix
 _STATUS_FUNCTIONS: Final = frozenset({"getatime", "getctime", "getmtime", "lstat", "stat"})
 #: These give the same result whether or not the path exists.
 _PREPARING_FUNCTIONS: Final = frozenset({"makedirs", "mkdir", "realpath", "resolve"})
+
+#: An argument that has a directory or a suffix is probably a path.
+_PATH: Final = re.compile(r"/|\.[^\W\d]")
 
 _Uses = dict[Use, set[str]]
 _FindOriginal = Callable[[str], Stored | None]
@@ -138,7 +142,9 @@ class FileRecorder:
         self._calls = []
         self._room = MAX_KEYS - len(self._common)
 
-    def begin_call(self) -> None:
+    def begin_call(self, index: int | None) -> None:
+        if index not in (None, len(self._calls)):  # a call that could not be loaded has left a gap in the report
+            self._room = -1
         self._resolve()
         self._accesses = _create_accesses()
 
@@ -211,7 +217,7 @@ class FileRecorder:
 
     def list_written(self) -> set[str]:
         """Return the files that Python has opened for writing during this call, apart from databases."""
-        paths = set()
+        paths: set[str] = set()
         for directory, names in list(self._accesses[Access.WRITE].items()):
             paths.update(f"{directory}/{name}" for name in names.difference(self._databases.get(directory, ())))
         return paths
@@ -240,7 +246,7 @@ class FileRecorder:
         start = f"{self._layout.directory}/"
         counting, lasting = self._inputs.add_call(arguments, {item: item[1].removeprefix(start) for item in items})
         # A C library may have tested a path among the arguments.
-        named = filter(None, map(self._find_shared, arguments.texts))
+        named = filter(None, map(self._find_shared, filter(_PATH.search, arguments.texts)))
         own.update((Use.READ, path) for path in named if path not in touched)
         call = CallUses(_build_keys(own | counting), self._keep(lasting))
         self._room -= 1 + len(call.own) + len(call.lasting)
@@ -308,9 +314,9 @@ class FileRecorder:
             self._uses[Use.STATUS].add(path + MEMBERS)
 
     def _find_shared(self, file: str) -> str | None:
-        with contextlib.suppress(OSError):  # the working directory is gone
+        with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or no file can have that name
             path = self._layout.resolve(file)
-            if find_root(path, self._layout.shared) and "/__pycache__" not in path:
+            if find_root(path, self._layout.shared) and b"/__pycache__" not in os.fsencode(path):
                 return path
         return None
 

@@ -23,7 +23,7 @@ _WORD: Final = re.compile(r"[^\W\d_]+|\d+")
 #: It replaces the words of a path that come from the arguments.
 _GAP: Final = "\0"
 _ADJACENT_GAPS: Final = re.compile(r"\0(?:[\W_]*\0)+")
-_MAX_VALUES: Final = 1000
+_MAX_VALUES: Final = 200
 _MAX_TEXT_CHARS: Final = 4096
 _MAX_INTEGER_BITS: Final = 256
 #: Beyond these numbers, further files count for all later calls.
@@ -113,7 +113,9 @@ class Inputs(Generic[_Item]):
             arguments: Those of the call.
             paths: The path of each item that the call has used. It should be relative to the working directory.
         """
-        words = frozenset(map(_normalize, _WORD.findall(" ".join(arguments.texts))))
+        words: _Words = frozenset()
+        if paths or self._own:
+            words = frozenset(map(_normalize, _WORD.findall(" ".join(arguments.texts))))
         lasting = set()
         found: dict[_Pattern, dict[_Item, _Words]] = collections.defaultdict(dict)
         for item, path in paths.items():

@@ -156,7 +156,7 @@ class View:
     def record_changes(self, index: int | None, arguments: Arguments) -> Iterator[None]:
         """Record and undo the changes of a task's call. Those of an initializer, which has no index, also stay."""
         started_ns = time.time_ns() - _TICK_NS
-        self.recorder.begin_call()
+        self.recorder.begin_call(index)
         self._unshared.begin_call()
         self._stray.error = None
         self.is_program_running = True

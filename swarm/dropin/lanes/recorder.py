@@ -203,12 +203,13 @@ class Recorder:
         name = local_tasks.find_change(attempt.task, attempt.place, is_script_or_log)
         if name is None and self._position is not None:
             uses = self.runs.uses.get(attempt.task)
+            keys = None if uses is None else uses.list_keys(attempt.place)
             exemptions = Exemptions(
                 local_tasks.has_task(attempt.task),
                 lambda path: local_tasks.covers(attempt.task, path, attempt.run + 1),
                 is_script_or_log,
             )
-            name = self.runs.history.find_change(attempt.position, uses and uses.list_keys(attempt.place), exemptions)
+            name = self.runs.history.find_change(attempt.position, keys, exemptions)
         return None if name is None else _show(name)
 
 

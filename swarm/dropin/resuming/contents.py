@@ -53,7 +53,7 @@ class Contents:
                     self._unread[key].append(path)
             for key in itertools.chain(uses.common, *(call.own + call.lasting for call in uses.calls)):
                 self._waiting.extend(self._unread.pop(key, ()))
-            files = {}
+            files: dict[bytes, Identity] = {}
             while self._waiting and self._left_s + (time.monotonic() - self._started_at) * _MAX_TIME_SHARE > 0:
                 path = self._waiting.popleft()
                 identity = identify(path, math.inf)

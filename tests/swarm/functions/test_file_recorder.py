@@ -1,18 +1,18 @@
 """What a sandbox records about its calls' files. A recorder changes its process for good, so each test starts one."""
 
 import os
-import pickle
 import subprocess
 import sys
 
+import msgspec
 import pytest
 
-from swarm.content.file_uses import Use, list_covering_keys
+from swarm.content.file_uses import TaskUses, Use, list_covering_keys
 from swarm.functions.inputs import Inputs, read_arguments
 from tests.package_index import write_files
 
 PROGRAM = """
-import glob, importlib.metadata, io, os, pathlib, pickle, shutil, sqlite3, sys
+import glob, importlib.metadata, io, os, msgspec, pathlib, sqlite3, sys
 from swarm.content.layout import Layout
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.inputs import read_arguments
@@ -26,8 +26,10 @@ recorder.install()
 view = SimpleNamespace(layout=layout, recorder=recorder, prefix="", is_importing=False, has_directory=lambda _: False)
 Observer(pathlib.Path(top, "bundle/code"), view).install()
 recorder.begin_task()
-for call in sys.argv[1:]:
-    recorder.begin_call()
+for index, call in enumerate(sys.argv[1:]):
+    if not call:
+        continue
+    recorder.begin_call(index)
     try:
         exec(call)
     except OSError:
@@ -35,7 +37,7 @@ for call in sys.argv[1:]:
     with recorder.pause():
         recorder.end_call(read_arguments(exec), (), lambda _: None)
     os.chdir(top)
-sys.stdout.buffer.write(pickle.dumps(recorder.take_report()[1]))
+sys.stdout.buffer.write(msgspec.json.encode(recorder.take_report()[1]))
 """
 
 
@@ -45,7 +47,7 @@ def record(tmp_path):
         write_files(tmp_path, dict.fromkeys(("data/a", "data/b", "data/sub/c", "single"), ""))
         command = [sys.executable, "-c", PROGRAM, *calls]
         variables = {**os.environ, "TMPDIR": str(tmp_path)}
-        return pickle.loads(subprocess.check_output(command, cwd=tmp_path, env=variables))
+        return msgspec.json.decode(subprocess.check_output(command, cwd=tmp_path, env=variables), type=TaskUses | None)
 
     return run
 
@@ -100,6 +102,11 @@ def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):
 )
 def test_a_process_that_may_have_missed_something_reports_no_uses(record, call):
     assert record(call, "pass") is None
+
+
+def test_calls_after_one_that_could_not_be_loaded_have_no_record(record):
+    uses = record("pass", "", "open('data/a')")
+    assert [uses.list_keys(index) for index in range(3)] == [[], None, None]
 
 
 def load(_argument):
