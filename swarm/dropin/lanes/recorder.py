@@ -151,17 +151,21 @@ class Recorder:
             explain(str(objections[earlier.attempts[-1]]), call.context.name)
             self.warn_of_appends(earlier.attempts)
             return
-        earlier.attempts = [attempt for attempt in earlier.attempts if not objections[attempt]]
-        with LOCK:
-            changes = {attempt: self._find_change(attempt) for attempt in reversed(earlier.attempts)}
-            valid = [attempt for attempt, change in changes.items() if change is None]
-            if valid and self._position is not None:
-                self.runs.history.set_repeated(call.id, is_repeated=True)
-            if not valid:
-                _causes.setdefault(str(changes[earlier.attempts[-1]]), call.context.name)
-        if not valid:
-            self.warn_of_appends(earlier.attempts)
+        valid = self._select_valid(call, [attempt for attempt in earlier.attempts if not objections[attempt]])
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
+
+    def _select_valid(self, call: Call, attempts: Sequence[Attempt]) -> list[Attempt]:
+        """Return the attempts whose files and packages are unchanged, the latest first."""
+        with LOCK:
+            changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
+            valid = [attempt for attempt, change in changes.items() if change is None]
+            if not valid:
+                _causes.setdefault(str(changes[attempts[-1]]), call.context.name)
+            elif self._position is not None:
+                self.runs.history.set_repeated(call.id, is_repeated=True)
+        if not valid:
+            self.warn_of_appends(attempts)
+        return valid
 
     def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
         self.runs.journal.add(
