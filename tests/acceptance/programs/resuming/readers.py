@@ -34,7 +34,8 @@ def consume(number):
 os.makedirs("results", exist_ok=True)
 numbers = sorted(map(int, os.listdir("data/items")))
 results = {}
-with multiprocessing.Pool(2, reading.start) as pool:
+# With several processes, one might get only a single call of some kind, and could not tell that call's own input.
+with multiprocessing.Pool(1 if "items" in sys.argv else 2, reading.start) as pool:
     calls = {f"{way} {one}": (way, f"data/items/{one}") for way in ("python", "command") for one in numbers}
     calls |= {f"library {one}": ("library", one) for one in numbers}
     results.update(zip(calls, pool.starmap(read_item, calls.values()), strict=True))
