@@ -54,7 +54,7 @@ class CondaEnvironment:
     @property
     def is_in_use(self) -> bool:
         """Whether it exists, and has this program's interpreter or an entry of its ``PATH``."""
-        return self.prefix in _list_prefixes()
+        return self.prefix in list_prefixes()
 
     def list_records(self) -> Sequence[Record]:
         directory = Path(self.prefix, METADATA_DIRECTORY)
@@ -104,14 +104,15 @@ def find_own_environment() -> CondaEnvironment | None:
 
 def find_environment(path: str) -> CondaEnvironment | None:
     """Return the environment that has installed a file, if it is in use."""
-    for prefix in _list_prefixes():
+    for prefix in list_prefixes():
         with contextlib.suppress(ConfigurationError):
             if path.startswith(f"{prefix}/") and CondaEnvironment(prefix).has_file(path):
                 return CondaEnvironment(prefix)
     return None
 
 
-def _list_prefixes() -> list[str]:
+def list_prefixes() -> list[str]:
+    """Return the environments that have this program's interpreter, or an entry of its ``PATH``."""
     parents = (os.path.dirname(os.path.abspath(entry)) for entry in os.get_exec_path())
     return list(filter(_is_environment, dict.fromkeys((sys.prefix, *parents))))
 

@@ -58,7 +58,7 @@ class Difference(NamedTuple):
 
 def find_providers(kind: str, name: str, project: Project) -> list[Provider]:
     """Return the distributions from an index, or the conda environment, that have what a worker looked for."""
-    if environment := _find_conda_environment(kind, name, project):
+    if project.copying is Copying.IF_USEFUL and (environment := _find_conda_environment(kind, name, project)):
         return [environment]
     found: list[Distribution | None] = []
     if kind == Kind.MODULE and _is_module_name(name):
@@ -72,7 +72,11 @@ def find_providers(kind: str, name: str, project: Project) -> list[Provider]:
 
 def find_differences(kind: str, name: str, project: Project) -> Iterator[Difference]:
     """Yield the differences that an observation shows, apart from packages."""
-    if "\0" in name or _is_written_in_place(kind, name, project) or _find_conda_environment(kind, name, project):
+    if "\0" in name or _is_written_in_place(kind, name, project):
+        return
+    if _find_conda_environment(kind, name, project):
+        if project.copying is not Copying.IF_USEFUL:  # otherwise, the environment will be sent
+            yield Difference(Kind.SYSTEM_PROGRAM, name)
         return
     if kind != Kind.EXTENSION:
         yield from _compare(kind, name, project)
@@ -81,11 +85,11 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
 
 
 def _find_conda_environment(kind: str, name: str, project: Project) -> CondaEnvironment | None:
-    """Return the environment that has a missing program or file, if it may be sent."""
-    if project.copying is not Copying.IF_USEFUL or "\0" in name:
+    """Return the environment that has the program or file that a worker has lacked, or has had in another version."""
+    if "\0" in name or project.layout is None or project.is_in_place:
         return None
     path = None
-    if kind == Kind.PROGRAM:
+    if kind in (Kind.PROGRAM, Kind.SYSTEM_PROGRAM):
         path = shutil.which(name)
     elif kind == Kind.PATH:
         path = next(_find_paths(kind, name, project), None)

@@ -18,8 +18,8 @@ from swarm.code.conda import CondaEnvironment, find_own_environment
 from swarm.code.copying import Copying, can_copy
 from swarm.code.dependencies import Dependencies, collect_dependencies
 from swarm.code.usage import list_required
-from swarm.content.environment import PYTHONS
-from swarm.content.installed import SYSTEM_PATH, select_outermost
+from swarm.content.environment import PYTHONS, SYSTEM_PATH
+from swarm.content.installed import select_outermost
 from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names, number_of
@@ -145,7 +145,7 @@ class Installed:
         """Yield a line for each environment, and one for the other packages."""
         for prefix in self._prefixes:
             count = len(CondaEnvironment(prefix).list_records())
-            yield f"the conda environment {show_path(Path(prefix))}, with {number_of(count, 'package')}"
+            yield f"{describe_provider(CondaEnvironment(prefix))}, with {number_of(count, 'package')}"
         others = [one for one in self.distributions if not find_root(str(one.directory), self._prefixes)]
         if others:
             yield list_names(sorted(f"{one.name} {one.version}" for one in others))
@@ -219,6 +219,12 @@ def choose_packages(
     used = list_required([*imported, *optional]).values()
     outside = {one for one in used if not (one.directory.is_relative_to(own.prefix) or one.is_from_source)}
     return _NO_LOCK, Installed(environments | {own}, distributions | outside)
+
+
+def describe_provider(provider: Provider) -> str:
+    if isinstance(provider, CondaEnvironment):
+        return f"the conda environment {show_path(Path(provider.prefix))}"
+    return provider.name
 
 
 def select_copyable(distributions: Iterable[Distribution]) -> set[Distribution]:

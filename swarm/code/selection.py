@@ -27,6 +27,8 @@ __all__: list[str] = []
 
 COMPILED_SUFFIX: Final = ".so"
 _IGNORED: Final = "Git ignores it"
+_COMPILED: Final = "it is compiled"
+_COMPILED_HINT: Final = "From Linux, swarm python sends it with --with-local or --on."
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
 _INCLUDE_HINT: Final = "If it has no secrets, add it to Git, or name it in Pool(include=[...])."
@@ -68,7 +70,7 @@ class Selection:
             if file in sent:
                 continue
             if file in self._imported:
-                hint = _INCLUDE_HINT if reason == _IGNORED else _ARGUMENT_HINT
+                hint = {_IGNORED: _INCLUDE_HINT, _COMPILED: _COMPILED_HINT}.get(reason, _ARGUMENT_HINT)
                 yield f"The code imports {show_path(file)}, which is not sent, because {reason}.\n{hint}"
             else:
                 decisions[file] = Decision(False, reason)
@@ -79,7 +81,7 @@ class Selection:
         if not module.file.is_file():
             reason: str | None = "it is in an archive"
         elif module.file.suffix in (COMPILED_SUFFIX, ".pyd", ".pyc") and module.file.suffix not in self._suffixes:
-            reason = "it is compiled"
+            reason = _COMPILED
         elif self.files.get(module.path) == module.file:
             reason = None
         else:

@@ -44,6 +44,8 @@ THREAD_VARIABLES: Final = (
 )
 #: Workers set their own.
 MACHINE_VARIABLES: Final = frozenset({"HOME", "PATH", "PWD", "TMPDIR", GPU_VARIABLE, *THREAD_VARIABLES})
+#: The directories of a worker's own programs.
+SYSTEM_PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 
 PythonVersion = Annotated[str, Meta(pattern=r"\A\d\.\d{1,2}\Z")]
 
@@ -56,6 +58,8 @@ class Kind(enum.StrEnum):
     METADATA = "metadata"
     PATH = "path"
     PROGRAM = "program"
+    #: A program of the worker's system that a command has named. The caller may have another one, from conda.
+    SYSTEM_PROGRAM = "system_program"
     #: A compiled module that was found, but could not be loaded.
     EXTENSION = "extension"
     #: A path in a hidden or a temporary directory that a library has not found. It can only explain a failure.

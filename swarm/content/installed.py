@@ -30,8 +30,6 @@ __all__: list[str] = []
 #: The file of a bundle that has an ``Installation``.
 INSTALLATION_FILE: Final = "installation.json"
 MAX_MOUNTS: Final = 100
-#: The directories of a worker's own programs.
-SYSTEM_PATH: Final = ("/usr/local/bin", "/usr/bin", "/bin")
 _LENGTH_BYTES: Final = 4
 _MAX_HEADER_BYTES: Final = 16_384
 _MAX_FILE_BYTES: Final = 100_000

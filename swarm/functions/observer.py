@@ -76,7 +76,7 @@ _MAX_SEEN: Final = 10_000
 #: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
-    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING}
+    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING, Kind.SYSTEM_PROGRAM}
 )
 #: Code that has one of these names may use the mode or the times of a directory whose status it gets.
 _DIRECTORY_FIELDS: Final = frozenset(
@@ -101,7 +101,10 @@ class Observer:
     """
 
     def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
-        from swarm.functions.programs import ProgramSearches  # every pool imports this module, even without workers
+        from swarm.functions.programs import (  # every pool imports this module, even without workers
+            ProgramSearches,
+            list_missing_imports,
+        )
 
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
@@ -121,6 +124,7 @@ class Observer:
         #: The observations that every report repeats, oldest first, in their reported form.
         self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
         self._network: Final = NetworkObserver()
+        self._list_missing_imports: Final = list_missing_imports
         self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view and not view.prefix else private}/.programs")
         self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
         self._counts: Final[collections.Counter[str]] = collections.Counter()
@@ -487,8 +491,16 @@ class Observer:
             self._programs.ignore()
             return
         path = (os.environ if variables is None else variables).get("PATH", os.defpath)
-        for name in self._programs.watch(" ".join(map(os.fsdecode, arguments)), directory, os.fsdecode(path)):
+        command = " ".join(map(os.fsdecode, arguments))
+        for name in self._programs.watch(command, directory, os.fsdecode(path)):
             self._add(Kind.PROGRAM, name)
+        if self._view is None:
+            return
+        for name in self._programs.list_system_programs(command):
+            self._add(Kind.SYSTEM_PROGRAM, name)
+        for name in self._list_missing_imports(command, directory):
+            self._add(Kind.MODULE, name)
+            self._remember(Kind.MODULE, name)
 
     def _note_named_files(self, arguments: list[Any], directory: str) -> None:
         """Note the missing files that a command names. Its own attempts to open them cannot be seen."""

@@ -15,17 +15,21 @@ import os
 import posix  # the observer has wrapped the functions of os
 import re
 import stat
+import sys
 import time
 from collections.abc import Iterable, Iterator
+from importlib.machinery import PathFinder
 from typing import Final
 
-from swarm.content.environment import UNKNOWN_PROGRAM
+from swarm.content.environment import SYSTEM_PATH, UNKNOWN_PROGRAM
 from swarm.functions.wrappers import SCRIPT_SUFFIXES
 
 __all__: list[str] = []
 
 _WORD: Final = re.compile(r"[\w./][\w./+-]*")
 _COMMENT: Final = re.compile(r"^[ \t]*#(?!!).*", re.MULTILINE)
+_PYTHON: Final = re.compile(r"python[\d.]*")
+_IMPORT: Final = re.compile(r"(?:(?:^|;|-c)\s*(?:import|from(?= +[\w.]+ import))| -m) +([A-Za-z_]\w*)", re.MULTILINE)
 #: Searches up to the access time of this link need no name.
 _EXPLAINED: Final = "?"
 #: These are never reported. GCC looks for the last two whenever it links, and then uses ``nm`` and ``strip``.
@@ -83,6 +87,14 @@ class ProgramSearches:
             self._explain(_read_access(self._entry))
         files = (os.path.join(directory, word) for word in in_scripts if "/" in word)
         return [file for file in files if not posix.access(file, os.F_OK)][:_MAX_PATHS]
+
+    def list_system_programs(self, command: str) -> Iterator[str]:
+        """Yield the words of the watched command for which a search finds one of the worker's own programs."""
+        directories = [one for one in self._path if one != self._entry]
+        for name in _list_words(command):
+            found = (one for one in directories if "/" not in name and posix.access(f"{one}/{name}", os.X_OK))
+            if next(found, None) in SYSTEM_PATH:
+                yield name
 
     def ignore(self) -> None:
         """Do not report unknown programs until the next command that is watched."""
@@ -144,6 +156,25 @@ class ProgramSearches:
         for name in posix.listdir(self._links):
             if not _read_access(f"{self._links}/{name}"):
                 posix.unlink(f"{self._links}/{name}")
+
+
+def list_missing_imports(command: str, directory: str) -> Iterator[str]:
+    """Yield the modules that a command asks another Python for, and that this one lacks. Nobody observes that one."""
+    words = _list_words(command)
+    files = [os.path.join(directory, word) for word in words if word.endswith(".py")]
+    sources = [(directory, command)]
+    if not any(_PYTHON.fullmatch(os.path.basename(word)) for word in words):
+        sources.clear()
+        files = [file for file in files if posix.access(file, os.X_OK)]
+    sources += [(os.path.dirname(file), _read_script(file)) for file in files]
+    seen = {*sys.stdlib_module_names, *sys.modules}
+    for parent, source in sources:
+        for name in sorted(set(_IMPORT.findall(source)) - seen):
+            seen.add(name)
+            if posix.access(file := os.path.join(parent, f"{name}.py"), os.F_OK):
+                sources.append((parent, _read_script(file)))
+            elif PathFinder.find_spec(name, [parent or ".", *sys.path]) is None:
+                yield name
 
 
 def _create_link(target: str, link: str, accessed_ns: int = 0) -> None:

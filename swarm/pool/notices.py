@@ -33,6 +33,10 @@ _TEXTS: Final = {
     ),
     Kind.DESTINATION: ("tried to write to directories that only this machine has", "Return swarm.File(path)."),
     Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
+    Kind.SYSTEM_PROGRAM: (
+        "needs these from a conda environment that was not sent",
+        "To send it from Linux, add --with-local or --on.",
+    ),
     Kind.EXTENSION: (
         "uses compiled modules that its worker cannot load",
         "They probably need a library of the system. Workers get the libraries of a conda environment.",

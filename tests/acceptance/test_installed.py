@@ -165,6 +165,19 @@ with multiprocessing.Pool(2) as pool:
     assert "SIGILL" in messages
 
 
+def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller):
+    add_package(caller.home / "newer", "coreutils", {"bin/factor": "#!/bin/sh\necho newer"})
+    source = (
+        "import multiprocessing, os\nprint(multiprocessing.Pool(2).map(lambda n: os.popen(f'factor {n}').read(), [6]))"
+    )
+    path = os.pathsep.join([f"{caller.home}/newer/bin", caller.build_environment()["PATH"]])
+
+    done = caller.run(SWARM, "python", "-c", source, PATH=path)
+
+    assert done.stdout == "['newer\\n']\n", done.stderr
+    assert "  factor\nTo send it from Linux, add --with-local or --on." in done.stderr
+
+
 def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_local(caller):
     add_package(caller.home / "tools", "aligner", {"bin/aligner": "#!/bin/sh\nprintf ACGT"})
     write_files(
@@ -175,8 +188,10 @@ def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_loca
 
     done = caller.run(SWARM, "python", "--with-local", "study/align.py", PATH=path)
     plan = caller.run(SWARM, "python", "--dry-run", "study/align.py", PATH=path)
+    fuller_plan = caller.run(SWARM, "python", "--dry-run", "--with-local", "study/align.py", PATH=path)
 
     expected = sorted(("ACGTkernels._speedups", host) for host in ("sandbox", socket.gethostname()))
     assert done.stdout == f"{expected}\n", done.stderr
     assert "the conda environment tools, with 1 package\n" in done.stderr
     assert "which is not sent, because it is compiled" in plan.stdout
+    assert f"one of their programs:\n  {caller.home}/tools (" in fuller_plan.stdout

@@ -42,7 +42,7 @@ OPTIONS: Final = {
     "--with-local": Option(
         "with_local", "Run calls on this machine too, starting at once. Workers help when that saves time."
     ),
-    "--no-local": Option("no_local", "Run no call on this machine, even if workers cannot serve it."),
+    "--no-local": Option("no_local", "Do not move a call to this machine if workers cannot serve it."),
     "--read": Option("read", "Let calls only read this directory or file. Repeatable.", "PATH", is_repeatable=True),
     "--files": Option(
         "files", "Let calls read and write this directory or file. Repeatable.", "PATH", is_repeatable=True

@@ -21,7 +21,7 @@ from cachetools import TTLCache
 
 from swarm.api.results import Result
 from swarm.code.differences import Difference, find_differences, find_providers
-from swarm.code.installed import Installed, Provider
+from swarm.code.installed import Installed, Provider, describe_provider
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
@@ -224,9 +224,9 @@ class Gaps:
             return Gap("partial", "it looked for too many things that its worker lacks")
         if not lacking:
             return None
-        names = sorted(one.name for one in lacking)
+        names = sorted(map(describe_provider, lacking))
         if bundle.add_packages(lacking):
-            NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
+            NOTICES.add(wrap_notice(f"Repeating calls of {function}() with {list_names(names)}."))
             return _TAINTED
         return Gap("package", f"it uses {list_names(names)}, which workers cannot install", is_final=True)
 

@@ -66,7 +66,16 @@ def allow_variables(flags: Sequence[str]) -> list[str]:
 
 
 def locate_command(name: str) -> str | None:
-    """Return the file on ``PATH`` that a name stands for, unless Python can run that name itself."""
+    """Return the file on ``PATH`` that a name stands for, unless Python can run that name itself.
+
+    Raises:
+        ConfigurationError: It is an interpreter.
+    """
+    if re.fullmatch(_PYTHON, os.path.basename(name)) and not os.path.isdir(name):
+        raise ConfigurationError(
+            f"swarm python takes a script or a command, but {name} is an interpreter",
+            hint="leave it out; to choose one, activate its environment, or put its directory first on PATH",
+        )
     is_directory = os.path.isdir(name) and not os.path.exists(f"{name}/__main__.py")
     if "/" in name or (os.path.exists(name) and not is_directory):
         return None

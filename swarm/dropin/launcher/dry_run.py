@@ -10,7 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
-from swarm.code.copying import choose_copying
+from swarm.code.conda import CondaEnvironment, list_prefixes
+from swarm.code.copying import Copying, choose_copying
+from swarm.code.installed import Installed
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
 from swarm.content.locations import Location
@@ -71,6 +73,11 @@ def _describe_code(main: Module, project: Project) -> Iterator[str]:
         size = format_bytes(measure_packages(installed.packages))
         yield _list(f"Installed files ({size}), from:", list(installed.describe()))
         yield from list_notices(installed, sys.maxsize)
+    others = [prefix for prefix in list_prefixes() if prefix not in installed.names]
+    if others and project.copying is Copying.IF_USEFUL:
+        heading = "Conda environments that are sent if calls run one of their programs:"
+        sizes = (measure_packages(Installed(frozenset([CondaEnvironment(one)])).packages) for one in others)
+        yield _list(heading, [f"{one} ({format_bytes(size)})" for one, size in zip(others, sizes, strict=True)])
     yield from project.warnings
     yield from project.dependencies.warnings
 

@@ -24,7 +24,8 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
-from swarm.content.installed import SYSTEM_PATH, Installation
+from swarm.content.environment import SYSTEM_PATH
+from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools

@@ -124,6 +124,13 @@ def test_a_linked_command_runs_in_its_own_environment(swarm, directory, tmp_path
     assert swarm("python", "tool", PYTHONOPTIMIZE="1").stdout == "True\n"
 
 
+@pytest.mark.parametrize("name", ["python", sys.executable])
+def test_an_interpreter_in_place_of_the_script_is_explained(swarm, name):
+    done = swarm("python", name, "job.py")
+    assert done.returncode == 2
+    assert "is an interpreter" in " ".join(done.stderr.split())
+
+
 def test_a_command_with_an_old_interpreter_runs_plainly(swarm, directory):
     python = write_program(directory / "python3.8", '#!/bin/sh\n[ "$1" = -E ] && echo 3.8 && exit\necho "$@"; exit 7')
     script = write_program(directory / "tool", f"#!{python} -s\n")

@@ -8,6 +8,7 @@ import sys
 import pytest
 
 from swarm.content.environment import UNKNOWN_PROGRAM, Kind
+from swarm.functions.programs import list_missing_imports
 from tests.package_index import write_files
 
 PROGRAM = """
@@ -74,6 +75,22 @@ def test_a_later_search_does_not_hide_one_for_an_unknown_program(observe):
 def test_a_search_by_a_long_script_on_the_path_is_named(observe, tmp_path):
     (tmp_path / "extra/late").write_text("#!/bin/sh\n" + ": padding\n" * 10_000 + "command -v lfs; ls /opt/absent")
     assert observe("os.environ['PATH'] = 'extra:' + os.environ['PATH']; shell('late')") == {"lfs"}
+
+
+@pytest.mark.parametrize(
+    ("command", "missing"),
+    [
+        ("/environment/bin/python helper.py", ["absent", "also_absent"]),
+        ("python3 -m absent.tool --version", ["absent"]),
+        ("python -c import json; from absent import x", ["absent"]),
+        ("cat helper.py -m five", []),
+    ],
+)
+def test_the_imports_of_another_python_are_looked_up(tmp_path, command, missing):
+    write_files(
+        tmp_path, {"helper.py": "import absent\nimport pytest\nimport own\n", "own.py": "from also_absent import x"}
+    )
+    assert list(list_missing_imports(command, str(tmp_path))) == missing
 
 
 def test_wrapped_functions_look_like_the_originals(observe):
