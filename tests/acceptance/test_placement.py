@@ -414,6 +414,7 @@ def test_a_package_that_workers_cannot_get_and_large_arguments_stay_here(caller)
     write_files(
         site, files | {"_unpublished.so": "", "unpublished-1.0.dist-info/WHEEL": "Tag: cp311-cp311-linux_x86_64"}
     )
+    os.truncate(site / "_unpublished.so", 101_000_000)  # more than the worker's --max-disk
     source = """
 import unpublished
 pool = multiprocessing.Pool(2)
@@ -422,7 +423,9 @@ pool.close()
 print([result.get() for result in results])
 """
     output, messages = run(caller, source)
-    assert (output, "runs on this machine" in messages) == ("[3000000, 4000000]\n", True), messages
+    assert (output, "runs on this machine, because no worker has room" in messages) == ("[3000000, 4000000]\n", True), (
+        messages
+    )
 
 
 def test_no_local_and_labels_keep_calls_on_workers(caller):
