@@ -19,7 +19,7 @@ from swarm.api.results import Result
 from swarm.code.conda import CondaEnvironment
 from swarm.code.differences import Difference, find_differences, find_providers
 from swarm.code.indexes import get_cache_file, write_cache_file
-from swarm.code.installed import Installed, Provider
+from swarm.code.installed import Installed, Provider, describe_provider
 from swarm.code.packing import Project
 from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
 from swarm.content.calls import SentCode
@@ -130,7 +130,8 @@ class Bundle:
             self._add(lacking.keys())
             added = {one.name: wanted for one, wanted in lacking.items() if one.name in self._current.package_names}
             if result.status is not Status.COMPLETED and _has_failed_for(result, [*added, *added.values()]):
-                self._notices.add(f"Repeating calls of {self._function}() with {list_names(sorted(added))}.")
+                names = sorted(describe_provider(one) for one in lacking if one.name in added)
+                self._notices.add(f"Repeating calls of {self._function}() with {list_names(names)}.")
                 return True
             self._notices.add_packages(self._function, [one.name for one in lacking], added)
         return False
