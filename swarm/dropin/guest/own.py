@@ -310,7 +310,7 @@ def _run_each(calls: Iterator[Any], values: list[Any], witness: Witness | None, 
                 values.append(function(*args, **kwargs))
         finally:
             if witness is not None:
-                witness.end_call((function, *args, *kwargs.values()))
+                witness.end_call((function, *args, kwargs))
         if (deadline is not None and time.monotonic() > deadline) or _is_orphan():
             return
 

@@ -187,7 +187,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
             try:
                 load_call = functools.partial(group.load, *call)
                 function, scope, args, kwargs = _process.loader.load(layers, call[0], load_call)
-                with watch_call(index, (function, *args, *kwargs.values())), randomness.watch(), open_scope(scope):
+                with watch_call(index, (function, *args, kwargs)), randomness.watch(), open_scope(scope):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
                     value = None if is_initializer else pack(value)
