@@ -20,10 +20,10 @@ from typing import Any, Final
 
 from swarm.content.environment import MAX_OBSERVATIONS
 from swarm.content.file_archive import Action, Stored
-from swarm.content.file_uses import MAX_KEYS, MAX_PATHS, MEMBERS, CallUses, TaskUses, Use, build_key
+from swarm.content.file_uses import MAX_KEYS, MAX_PATHS, MEMBERS, UNSEEN, CallUses, TaskUses, Use, build_key
 from swarm.content.layout import Layout, find_root
-from swarm.functions.file_events import FILE_EVENTS, WRITING_FLAGS, Operation, decode_event
-from swarm.functions.inotify import OpenWatcher
+from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, WRITING_FLAGS, Operation, decode_event
+from swarm.functions.inotify import MAX_WATCHES, WATCHES_VARIABLE, OpenWatcher
 from swarm.functions.inputs import Arguments, Inputs
 from swarm.functions.wrappers import get_package, iter_frames
 
@@ -44,6 +44,8 @@ _PREPARING_FUNCTIONS: Final = frozenset({"makedirs", "mkdir", "realpath", "resol
 
 #: An argument that has a directory or a suffix is probably a path.
 _PATH: Final = re.compile(r"/|\.[^\W\d]")
+_SHELL_SCRIPT: Final = re.compile(r"\.(ba|z)?sh\b")
+_EVENTS: Final = FILE_EVENTS | COMMAND_EVENTS
 
 _Uses = dict[Use, set[str]]
 _FindOriginal = Callable[[str], Stored | None]
@@ -84,6 +86,7 @@ class FileRecorder:
         self._layout: Final = layout
         self._prefix: Final = prefix
         self._is_complete = bool(layout.shared) and not prefix
+        self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
         self._watcher: OpenWatcher | None = None
         self._watcher_lock: Final = RLock()
         #: The thread that is doing the view's own work.
@@ -97,8 +100,8 @@ class FileRecorder:
         #: What has happened since the last call ended. Of the files in ``_opened``, only inotify has told.
         self._uses: _Uses = collections.defaultdict(set)
         self._opened: Final[set[str]] = set()
-        #: The number of times that each directory has been listed in a search for modules.
-        self._searches: collections.Counter[str] = collections.Counter()
+        #: The number of times that Python has listed each directory.
+        self._listings: collections.Counter[str] = collections.Counter()
         self._inputs: Final[Inputs[tuple[Use, str]]] = Inputs()
         self._lasting: Final[_Uses] = collections.defaultdict(set)
         self._common: tuple[int, ...] = ()
@@ -112,7 +115,7 @@ class FileRecorder:
         connected = self._unresolved[Access.DATABASE]
 
         def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if event not in FILE_EVENTS:
+            if event not in _EVENTS:
                 return
             if event == "open" and type(args[0]) is str and not args[2] & WRITING_FLAGS:
                 read.add(args[0])
@@ -123,10 +126,7 @@ class FileRecorder:
             elif event == "sqlite3.connect" and type(args[0]) is str and ":" not in args[0]:
                 connected.add(args[0])
             else:
-                if event == "os.chdir":
-                    self._resolve()
-                for operation, file in decode_event(event, args):
-                    self.note(operation, file)
+                self._note_event(event, args)
 
         sys.addaudithook(audit)
 
@@ -135,7 +135,7 @@ class FileRecorder:
         if self._is_complete and self._watcher is None:
             os.register_at_fork(before=self._give_up)  # what a fork tests is lost with it
             with self.pause(), self._survive_errors():
-                self._watcher = OpenWatcher(self._layout.shared)
+                self._watcher = OpenWatcher(self._layout.shared, self._max_watches)
         for use, paths in self._lasting.items():
             self._lasting[use] = self._summarize(paths)
         self._common = _build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
@@ -261,6 +261,17 @@ class FileRecorder:
             return read_files, None
         return read_files, TaskUses(self._common, tuple(self._calls))
 
+    def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
+        if event in COMMAND_EVENTS:
+            self._uses[Use.STATUS].add(UNSEEN)
+            if _SHELL_SCRIPT.search(repr(args[:2])):  # the further ones have its variables
+                self._uses[Use.LISTED].add(UNSEEN)
+            return
+        if event == "os.chdir":
+            self._resolve()
+        for operation, file in decode_event(event, args):
+            self.note(operation, file)
+
     def _classify(self, uses: _Uses, touched: Collection[str], find_original: _FindOriginal) -> set[str]:
         """Add what only inotify and the changes have shown to a call's uses, and return its new files."""
         outputs = set()
@@ -276,6 +287,8 @@ class FileRecorder:
                 uses[Use.WRITTEN].add(path)
             else:  # a C library or a subprocess may have read it too
                 uses[Use.READ].add(path)
+        if UNSEEN in uses[Use.STATUS] and any(map(_SHELL_SCRIPT.search, self._opened)):
+            uses[Use.LISTED].add(UNSEEN)
         uses[Use.READ] |= self._opened
         self._opened.clear()
         return outputs
@@ -306,8 +319,8 @@ class FileRecorder:
 
     def _note_listing(self, path: str, *, has_status: bool) -> None:
         package = get_package(next(iter_frames()))
+        self._listings[path] += 1
         if package in _PACKAGE_FINDERS:
-            self._searches[path] += 1
             return
         self._uses[Use.LISTED].add(path + MEMBERS)
         if has_status and package not in _PATH_MODULES:
@@ -348,14 +361,15 @@ class FileRecorder:
     def _collect(self, ignored: Collection[str] = (), *, lists_all: bool = False) -> None:
         if (watcher := self._watcher) is None:
             return
-        searches = self._searches
-        self._searches = collections.Counter()
+        listings = self._listings
+        self._listings = collections.Counter()
         with self._watcher_lock, self._survive_errors():
             watcher.read()
             self._opened.update(watcher.opened.difference(ignored))
             for path, count in () if lists_all else watcher.listed.items():
-                if count > searches[path] and path not in ignored:
+                if count > listings[path] and path not in ignored:
                     self._uses[Use.LISTED].add(path + MEMBERS)
+                    self._uses[Use.READ].add(path + MEMBERS)  # du, for example, gets their sizes without opening them
             watcher.opened.clear()
             watcher.listed.clear()
 

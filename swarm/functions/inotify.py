@@ -9,6 +9,7 @@ import os
 import posix  # the observer has wrapped the functions of os
 import struct
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 from swarm.content.file_uses import MAX_PATHS, MEMBERS
@@ -20,12 +21,26 @@ _OPEN: Final = 0x20
 _MOVED_TO: Final = 0x80
 _CREATE: Final = 0x100
 _OVERFLOW: Final = 0x4000
+_REMOVED: Final = 0x8000
 _ONLY_DIRECTORY: Final = 0x100_0000
 _IS_DIRECTORY: Final = 0x4000_0000
 _HEADER: Final = struct.Struct("iI4xI")
 _BUFFER_BYTES: Final = 65_536
-#: All of a user's programs share one limit on watches, so a process must not exhaust that.
-_MAX_DIRECTORIES: Final = 4000
+#: It tells a sandbox the result of ``share_watches``.
+WATCHES_VARIABLE: Final = "SWARM_MAX_WATCHES"
+MAX_WATCHES: Final = 4000
+#: All of a user's programs share one limit on watches, so a worker takes only this part of it.
+_WORKER_SHARE: Final = 0.5
+_LIMIT_FILE: Final = Path("/proc/sys/fs/inotify/max_user_watches")
+
+
+def share_watches(processes: int) -> int:
+    """Return the number of watches that each of a worker's processes may have."""
+    try:
+        limit = int(_LIMIT_FILE.read_text())
+    except (OSError, ValueError):
+        return 0
+    return min(MAX_WATCHES, int(limit * _WORKER_SHARE) // processes)
 
 
 class OpenWatcher:
@@ -37,12 +52,15 @@ class OpenWatcher:
         listed: The number of times that each directory has been opened.
     """
 
-    def __init__(self, roots: Sequence[str]) -> None:
+    def __init__(self, roots: Sequence[str], max_watches: int) -> None:
         import ctypes
 
         self.opened: set[str] = set()
         self.listed: collections.Counter[str] = collections.Counter()
         self._roots: Final = roots
+        self._max_watches: Final = max_watches
+        #: The watches whose directories still exist.
+        self._active: Final[set[int]] = set()
         self._libc: Final = ctypes.CDLL(None, use_errno=True)
         self._get_errno: Final = ctypes.get_errno
         self._descriptor: Final = self._check(self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
@@ -94,8 +112,6 @@ class OpenWatcher:
                 listed.add(path)
                 self._add_watch(path)
                 self._unwatched.extend(entry.path for entry in entries if entry.is_dir(follow_symlinks=False))
-            if len(listed) > _MAX_DIRECTORIES:
-                raise OSError(errno.ENOSPC, "there are too many directories")
         return listed
 
     def close(self) -> None:
@@ -115,6 +131,9 @@ class OpenWatcher:
         mask = events | _CREATE | _MOVED_TO | _ONLY_DIRECTORY
         watch = self._check(self._libc.inotify_add_watch(self._descriptor, os.fsencode(path), mask))
         self._paths[watch] = path.rstrip("/")
+        self._active.add(watch)
+        if len(self._active) > self._max_watches:
+            raise OSError(errno.ENOSPC, "there are too many directories")
         return watch
 
     def _check(self, result: int) -> int:
@@ -135,6 +154,8 @@ class OpenWatcher:
                 names[watch].add(data[start:end])
             elif mask & _OVERFLOW:
                 raise OSError(errno.EOVERFLOW, "events have been lost")
+            elif mask & _REMOVED:
+                self._active.discard(watch)
             elif mask & _IS_DIRECTORY and (path := self._find_path(watch, data[start:end])):
                 if not mask & _OPEN:
                     self._unwatched.append(path)

@@ -96,7 +96,7 @@ def _format_value(value: Any) -> str | None:
     """Return the text of a value that could be part of a path. This runs none of the program's own methods."""
     kind = type(value)
     if issubclass(kind, str) or kind is bytes:
-        text = value if kind is bytes else str.__str__(value)
+        text = str.__str__(value) if issubclass(kind, str) else value
         if len(text) > _MAX_TEXT_CHARS:
             raise _OpaqueValue
         return os.fsdecode(text)

@@ -24,9 +24,14 @@ _BYTES_PER_S: Final = 300_000_000
 
 
 class Contents:
-    """The digests of a journal, and of this run."""
+    """The digests of a journal, and of this run.
+
+    Attributes:
+        read: The paths that the calls of this run are known to have read.
+    """
 
     def __init__(self, journal: Journal, *, is_resumed: bool) -> None:
+        self.read: Final[set[bytes]] = set()
         self._journal: Final = journal
         self._lock: Final = threading.Lock()
         #: By the path and the stamp.
@@ -52,7 +57,9 @@ class Contents:
                 for key in list_covering_keys(Use.READ, path):
                     self._unread[key].append(path)
             for key in itertools.chain(uses.common, *(call.own + call.lasting for call in uses.calls)):
-                self._waiting.extend(self._unread.pop(key, ()))
+                if paths := self._unread.pop(key, None):
+                    self.read.update(paths)
+                    self._waiting.extend(paths)
             files: dict[bytes, Identity] = {}
             while self._waiting and self._left_s + (time.monotonic() - self._started_at) * _MAX_TIME_SHARE > 0:
                 path = self._waiting.popleft()

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
-from swarm.content.file_uses import Use, list_covering_keys
+from swarm.content.file_uses import UNSEEN, Use, build_key, list_covering_keys
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.writing import Conflict
@@ -55,6 +55,9 @@ _POSITION: Final = operator.attrgetter("position")
 #: The import system tests these files without opening them, so every call depends on them, through the following key.
 _MODULE_SUFFIXES: Final = (b".py", b".pyc", b".so")
 _ANY_CALL: Final = -1
+#: The keys of the calls that have run a command, and a shell script. A script may have failed to open any new file.
+_COMMAND: Final = build_key(Use.STATUS, UNSEEN.encode())
+_SHELL_SCRIPT: Final = build_key(Use.LISTED, UNSEEN.encode())
 
 
 class Exemptions(NamedTuple):
@@ -78,7 +81,7 @@ class _Changes:
         self._keys: Final[dict[bytes, list[int]]] = {}
         self._paths: Final[dict[int, set[bytes]]] = collections.defaultdict(set)
 
-    def update(self, path: bytes, uses: Collection[Use]) -> None:
+    def update(self, path: bytes, uses: Collection[Use], *, is_added: bool = False) -> None:
         for key in self._keys.pop(path, ()):
             self._paths[key].discard(path)
         if not uses:
@@ -86,6 +89,8 @@ class _Changes:
         self._keys[path] = [key for use in uses for key in list_covering_keys(use, path)]
         if Use.READ in uses and path.endswith(_MODULE_SUFFIXES):
             self._keys[path].append(_ANY_CALL)
+        if is_added:
+            self._keys[path].append(_SHELL_SCRIPT)
         for key in self._keys[path]:
             self._paths[key].add(path)
 
@@ -118,6 +123,8 @@ class History:
         position: That of the next event.
         contents: The digests of the files that calls have read.
         edited: The files whose content differs from what the previous run left, apart from those that calls return.
+        touched: The files that have other times, but the same content, apart from those that calls return.
+        has_valid_command: A valid call has run a command, which may have used those times.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
         unconfirmed: The files for which it is uncertain whether a killed run has made a worker's append.
     """
@@ -126,6 +133,8 @@ class History:
         self.position = run << RUN_SHIFT
         self.contents: Final = Contents(journal, is_resumed=is_resumed)
         self.edited: Final[set[bytes]] = set()
+        self.touched: Final[set[bytes]] = set()
+        self.has_valid_command = False
         self.overwritten: Final[set[bytes]] = set()
         self.unconfirmed: Final[set[bytes]] = set()
         self._has_own_tasks: Final = any(isinstance(one, Sent) and is_own_task(one.task) for one in journal.records)
@@ -264,6 +273,8 @@ class History:
         if path is None and (comparison.differing or self._has_diverged):
             path = comparison.doubtful.find(keys)
             self._has_diverged |= path is None
+        if path is None and not self.has_valid_command:
+            self.has_valid_command = _COMMAND in keys
         return path
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
@@ -303,8 +314,14 @@ class History:
             comparison.differing.add(path)
         else:
             comparison.differing.discard(path)
-        comparison.certain.update(path, certain)
+        is_added = {Use.LISTED, Use.WRITTEN} <= certain and events[-1].identity != ABSENT
+        comparison.certain.update(path, certain, is_added=is_added)
         comparison.doubtful.update(path, doubtful)
+        self._note_for_notices(path, events, certain)
+
+    def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
+        if certain == {Use.STATUS} and not is_call(events[-1].author):
+            self.touched.add(path)
         if Use.WRITTEN in certain and self._is_edited(events):
             self.edited.add(path)
 

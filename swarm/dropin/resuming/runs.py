@@ -111,6 +111,11 @@ class Runs:
         """Whether the earlier runs have made any call."""
         return bool(self._calls)
 
+    @property
+    def expects_calls(self) -> bool:
+        """Whether the earlier runs have made a call that this one has not made yet."""
+        return any(self._calls.values())
+
     def take_call(self, key: bytes) -> EarlierCall | None:
         calls = self._calls.get(key)
         return calls.pop() if calls else None

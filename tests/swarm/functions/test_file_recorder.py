@@ -3,12 +3,13 @@
 import os
 import subprocess
 import sys
+from pathlib import Path
 
 import msgspec
 import pytest
 
-from swarm.content.file_uses import TaskUses, Use, list_covering_keys
-from swarm.functions.inputs import Inputs, read_arguments
+from swarm.content.file_uses import UNSEEN, TaskUses, Use, build_key, list_covering_keys
+from swarm.functions.inotify import WATCHES_VARIABLE, share_watches
 from tests.package_index import write_files
 
 PROGRAM = """
@@ -83,6 +84,21 @@ def test_each_way_to_use_a_file_is_recorded(record, tmp_path):
         assert found == [False, True, True], call
 
 
+def test_only_a_listing_outside_python_reads_the_members(record, tmp_path):
+    uses = record(
+        "os.listdir('data/sub'); glob.glob('data/*/*')", "os.listdir('data/sub'); os.system('du data/sub >&2')"
+    )
+    assert [depends(uses, index, Use.READ, tmp_path / "data/sub/c") for index in (0, 1)] == [False, True]
+
+
+@pytest.mark.parametrize("script", ["os.system('sh tool.sh')", "os.system('sh data/tool.*')"])
+def test_commands_and_shell_scripts_are_recorded(record, tmp_path, script):
+    write_files(tmp_path, {"tool.sh": "", "data/tool.sh": ""})
+    uses = record("pass", "os.system('true')", script, "pass")
+    for use, expected in ((Use.STATUS, [False, True, True, True]), (Use.LISTED, [False, False, True, True])):
+        assert [build_key(use, UNSEEN.encode()) in uses.list_keys(index) for index in range(4)] == expected
+
+
 def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):
     write_files(tmp_path, {f"data/many/{number}": "" for number in range(1100)})
     uses = record("[open(f'data/many/{number}').close() for number in range(1100)]", "os.system('ls data/m*y/ >&2')")
@@ -104,41 +120,17 @@ def test_a_process_that_may_have_missed_something_reports_no_uses(record, call):
     assert record(call, "pass") is None
 
 
+def test_a_worker_takes_at_most_half_of_its_owners_watches():
+    limit = int(Path("/proc/sys/fs/inotify/max_user_watches").read_text())
+    assert all(0 < share_watches(count) * count <= limit / 2 for count in (1, 96, 1000))
+
+
+def test_a_process_keeps_to_its_share_of_the_watches(record, monkeypatch):
+    monkeypatch.setenv(WATCHES_VARIABLE, "4")
+    assert record("os.mkdir('data/first')", "os.rmdir('data/first')", "os.mkdir('data/second')") is not None
+    assert record("os.mkdir('data/third')") is None
+
+
 def test_calls_after_one_that_could_not_be_loaded_have_no_record(record):
     uses = record("pass", "", "open('data/a')")
     assert [uses.list_keys(index) for index in range(3)] == [[], None, None]
-
-
-def load(_argument):
-    pass
-
-
-def list_counting(*calls):
-    """Return the paths that count for the last of some calls, each of which is its argument and its paths."""
-    inputs = Inputs()
-    common = set()
-    for argument, *paths in calls:
-        counting, lasting = inputs.add_call(read_arguments(load, argument), {path: path for path in paths})
-        common |= lasting
-    return counting | common
-
-
-@pytest.mark.parametrize(
-    ("first", "second"),
-    [
-        ((7, "data/img_007.png"), (8, "data/img_008.png")),
-        (("data/cat.png", "data/cat.png"), ("data/big_dog.jpg", "data/big_dog.jpg")),
-        (({"who": "ann"}, "data/ann/x.csv"), ({"who": "bob"}, "data/bob/y.csv")),
-        ((("data", 1, 2), "data/1/2.csv"), (("data", 1, 3), "data/1/3.csv")),
-    ],
-)
-def test_an_input_that_the_arguments_determine_counts_only_for_calls_that_name_it(first, second):
-    assert list_counting(first, second) == {second[1]}
-    assert list_counting(first, second, first[:1]) == {first[1]}
-    assert list_counting(first, second, (list(range(9, 2000)),)) == {first[1], second[1]}
-
-
-@pytest.mark.parametrize("cached", ["data/model.bin", "data/model_1.bin", "models/1.csv"])
-def test_a_file_that_may_be_cached_counts_for_later_calls(cached):
-    calls = [(f"data/{number}.csv", f"data/{number}.csv") for number in (1, 2, 3)]
-    assert list_counting((*calls[0], cached), *calls[1:]) == {cached, "data/3.csv"}

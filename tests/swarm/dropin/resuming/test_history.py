@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.content.file_archive import find_entry
-from swarm.content.file_uses import CallUses, TaskUses, Use, build_key
+from swarm.content.file_uses import UNSEEN, CallUses, TaskUses, Use, build_key
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.resuming.history import Exemptions, History
@@ -80,6 +80,21 @@ def test_a_module_counts_for_every_call(runs):
     (runs.directory / "plugin.py").touch()
     runs.start()
     assert runs.has_changed(position, Use.READ, "other")
+
+
+def test_a_shell_script_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
+    keys = [build_key(Use.LISTED, UNSEEN.encode())]
+    position = runs.start()
+    runs.deliver(0, "output", "new")
+    runs.history.note_write(str(runs.directory / "report"))
+    (runs.directory / "report").write_text("new")
+    runs.history.close()
+    (runs.directory / "input").unlink()
+    runs.start()
+    assert runs.history.find_change(position, keys, NOTHING) is None
+    (runs.directory / "override").touch()
+    runs.start()
+    assert runs.history.find_change(position, keys, NOTHING) == bytes(runs.directory / "override")
 
 
 def test_a_read_counts_if_the_program_has_replaced_the_file(runs):
