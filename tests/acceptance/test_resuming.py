@@ -146,10 +146,17 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
     repeated, messages = resume()
     assert repeated == {f"{way} {number}" for way in ("python", "library", "command") for number in (0, 4)}, messages
     assert "data/items/0 and data/items/4 have changed." in messages
+    assert "without --resume" not in messages
     for path in items.iterdir():
         path.touch()
     repeated, messages = resume()
     assert (repeated, "changed" in messages) == (set(), False), messages
+    assert "these files have new times: data/items/0 data/items/1" in messages
+    write_input(directory / "data/unused", 1)
+    repeated, messages = resume()
+    assert not repeated, messages
+    assert "Reusing 15 of 15 results; data/unused has changed." in messages
+    assert "no call is known to depend on them: data/unused If" in messages
 
 
 @pytest.mark.parametrize(("lanes", "steps", "seed"), [("workers", 4, 80), ("both", 3, 81)])

@@ -21,10 +21,10 @@ from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.losses import Losses, describe_repetition
 from swarm.dropin.notices import NOTICES, wrap_notice
 from swarm.dropin.placement import Placement
-from swarm.dropin.resuming.history import Exemptions
+from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
-from swarm.formatting.counts import list_names, number_of
+from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 
 __all__: list[str] = []
@@ -32,9 +32,13 @@ __all__: list[str] = []
 #: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
 _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16
+_MAX_UNSEEN: Final = 20
+_REPEAT_HINT: Final = "If that could affect the results, run the program without --resume."
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
-_program: Final = SimpleNamespace(runs=None, trackers={}, generators=set(), submitted=0, reused=0, is_explained=False)
+_program: Final = SimpleNamespace(
+    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False
+)
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
 _announced: Final[set[str]] = set()
@@ -70,7 +74,7 @@ def explain(reason: str, function: str | None = None) -> None:
     NOTICES.add(textwrap.fill(f"{subject}, because {reason}.", 79, break_long_words=False), key=subject)
 
 
-def announce_changes(runs: Runs) -> None:
+def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
     """Name the files that have been found to differ since the last announcement, and say what that has cost."""
     with LOCK:
         causes = {name: function for name, function in _causes.items() if name not in _announced}
@@ -78,11 +82,14 @@ def announce_changes(runs: Runs) -> None:
         _shown.update(edited)
         names = [*causes, *sorted(set(map(_show, edited)) - causes.keys() - _announced)]
         _announced.update(names)
+        is_early = bool(names) and not is_final and (runs.expects_calls or _program.reused < _program.valid)
     if not names:
         return
     changes = f"{list_names(names)} {'has' if len(names) == 1 else 'have'} changed"
     if _program.reused:
         total = number_of(_program.submitted, "result", grouped=True)
+        if is_early:
+            total += " so far"
         NOTICES.add(wrap_notice(f"Reusing {_program.reused:,} of {total}; {changes}."))
     elif causes:
         explain(changes, causes[names[0]])
@@ -159,6 +166,7 @@ class Recorder:
         with LOCK:
             changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
+            _program.valid += bool(valid)
             if not valid:
                 _causes.setdefault(str(changes[attempts[-1]]), call.context.name)
             elif self._position is not None:
@@ -238,9 +246,23 @@ def _finish() -> None:
         _summarize(runs)
 
 
+def _list_unseen(history: History) -> None:
+    """Name the files on which reused calls could depend in a way that is not recorded."""
+    with LOCK:
+        unread = set(map(_show, history.edited - history.contents.read)).difference(_causes)
+        touched = set(map(_show, history.touched - history.edited)) if history.has_valid_command else set()
+    for heading, names in (
+        ("These files have changed, but no call is known to depend on them:", unread),
+        ("Reused calls have run commands, and these files have new times:", touched),
+    ):
+        if names:
+            NOTICES.add(f"{format_list(heading, sorted(names), _MAX_UNSEEN)}\n{_REPEAT_HINT}")
+
+
 def _summarize(runs: Runs) -> None:
-    announce_changes(runs)
+    announce_changes(runs, is_final=True)
     if _program.reused:
+        _list_unseen(runs.history)
         names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
         NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
     names = sorted(map(_show, runs.history.list_repeated_appends()))
