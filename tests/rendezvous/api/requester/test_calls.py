@@ -16,7 +16,7 @@ async def test_binary_values_go_only_to_workers_that_support_them(tmp_path):
         carol, old, new = await api.requester("carol"), await api.worker("old"), await api.worker("new")
         await old.poll(hello=OLD)
         await new.poll(hello=NEW)
-        root = {"accepts_parts": True}
+        root = {"accepts_parts": True, "serves_installed": True}
         assert (await carol.get("/v1/kinds/fn.one")).data == root | {"workers": 2, "outdated": 1, "cores": [1, 1]}
         assert (await carol.get(f"/v1/kinds/{BINARY_VALUES}")).data == root | {"workers": 0, "outdated": 0}
         listed = (await api.operator.get("/v1/workers")).data["items"]

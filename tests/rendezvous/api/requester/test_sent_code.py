@@ -100,15 +100,15 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
         support = await ask(carol)
         assert (support.workers, support.may_send_code, support.cores, len(support.instances)) == (2, True, (4, 1), 2)
         assert await ask(dave) == KindSupport(
-            accepts_parts=True, workers=1, outdated=0, may_send_code=False, cores=(4,)
+            accepts_parts=True, serves_installed=True, workers=1, outdated=0, may_send_code=False, cores=(4,)
         )
         assert (await ask(carol, labels=["gpu", "a,b &c"])).workers == 1
         assert (await ask(carol, trusted=True)).workers == 0
         assert await ask(dave, "fn.words.count", version="2") == KindSupport(
-            accepts_parts=True, workers=1, outdated=1, cores=(1,)
+            accepts_parts=True, serves_installed=True, workers=1, outdated=1, cores=(1,)
         )
         assert await ask(carol, "fn.words.count", version="1") == KindSupport(
-            accepts_parts=True, workers=0, outdated=0, may_send_code=True
+            accepts_parts=True, serves_installed=True, workers=0, outdated=0, may_send_code=True
         )
         assert (await carol.get("/v1/kinds/fn.code?" + "&".join(["label=a"] * 100))).code == "bad_request"
 
