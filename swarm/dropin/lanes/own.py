@@ -119,13 +119,15 @@ class OwnLane(Lane):
 
     def run(self, group: Group, finish: Finish) -> None:
         program = group.calls[0].context.globals
-        layers = self.list_layers(program)
+        uses_loky = self.uses_loky  # another thread may give up loky meanwhile
+        layers = () if uses_loky else self.list_layers(program)
         key = None
         if group.calls[0].is_prepared:
-            key = (_LOKY_JOB if self.uses_loky else self._job, next(_numbers))
+            key = (_LOKY_JOB if uses_loky else self._job, next(_numbers))
             self._recorder.record_sent(key, group.calls)
-        task = Task(self._pack(group), self._recorder.witness, key, group.limit_s, program.number, len(layers))
-        if self.uses_loky and self.run_in_loky is not None:
+        calls = self._pack(group, uses_loky=uses_loky)
+        task = Task(calls, self._recorder.witness, key, group.limit_s, program.number, len(layers))
+        if uses_loky and self.run_in_loky is not None:
             _call_when_done(self.run_in_loky(task), functools.partial(self._finish_in_loky, group, finish))
         else:
             self._open().submit(group.name, task, layers, functools.partial(self._finish, group, finish))
@@ -172,11 +174,11 @@ class OwnLane(Lane):
                 self._processes = OwnProcesses(given.context, self._size, setup, self.by_pid)
         return self._processes
 
-    def _pack(self, group: Group) -> Any:
+    def _pack(self, group: Group, *, uses_loky: bool) -> Any:
         first = group.calls[0]
         if first.context.function is None:
             return first.original or first.data
-        if self.uses_loky:
+        if uses_loky:
             return Chunk([call.original for call in group.calls])
         parts, rows = index_parts(first.context.function, group.calls)
         return [part.read() for part in parts], rows
