@@ -17,7 +17,7 @@ SITE = f"lib/python{OWN_PYTHON}/site-packages"
 COMPILED = Path(markupsafe._speedups.__file__)
 
 
-def add_package(prefix, name, files=None, links=None, *, others=()):
+def add_package(prefix, name, files=None, links=None, *, others=(), channel="conda-forge"):
     """Install a package. ``others`` are further paths of its record."""
     write_files(prefix, files or {})
     for path in files or {}:
@@ -27,6 +27,7 @@ def add_package(prefix, name, files=None, links=None, *, others=()):
         (prefix / path).parent.mkdir(parents=True, exist_ok=True)
         (prefix / path).symlink_to(target)
     record = {"name": name, "version": "1.0", "files": [*(files or {}), *(links or {}), *others]}
+    record["url"] = f"https://conda.anaconda.org/{channel}/linux-64/{name}-1.0-0.conda"
     write_files(prefix, {f"conda-meta/{name}-1.0-0.json": json.dumps(record)})
 
 

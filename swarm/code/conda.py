@@ -25,6 +25,7 @@ __all__: list[str] = []
 
 _ASSIGNMENT: Final = re.compile(r"\b([A-Za-z_]\w*)=")
 _SOURCED_SCRIPT: Final = re.compile(r"(?m)^\s*(?:source|\.)\s+\"?\$\{?CONDA_PREFIX\}?\"?/([\w./-]+)")
+_PUBLIC_CHANNEL: Final = re.compile(r"https://(conda\.anaconda\.org/(bioconda|conda-forge)|repo\.anaconda\.com/pkgs)/")
 _LOCAL_PREFIXES: Final = ("PYTHON", "SWARM_")
 
 
@@ -34,6 +35,11 @@ class Record(msgspec.Struct, frozen=True):
     name: str
     version: str = ""
     files: tuple[str, ...] = ()
+    url: str | None = None
+
+    @property
+    def is_public(self) -> bool:
+        return _PUBLIC_CHANNEL.match(self.url or "") is not None
 
 
 class _State(msgspec.Struct):

@@ -49,11 +49,13 @@ class Package(NamedTuple):
 
     Attributes:
         is_native: It may have been compiled for this machine's own processor.
+        is_public: Anyone can download it.
     """
 
     name: str
     paths: tuple[str, ...]
     is_native: bool
+    is_public: bool = False
 
 
 @attrs.frozen
@@ -98,6 +100,10 @@ class Installed:
         """The directories that contain all files. The whole of a virtual environment could contain the project too."""
         known = [*self._prefixes, *self._list_search_path()]
         return select_outermost({*known, *(os.path.dirname(path) for path in self.paths if not find_root(path, known))})
+
+    def list_private(self) -> set[str]:
+        """Return the packages that are not known to be public."""
+        return {package.name for package in self.packages if not package.is_public}
 
     def list_variables(self) -> dict[str, str]:
         variables: dict[str, str] = {}
@@ -238,7 +244,7 @@ def _is_in_own_environment(distribution: Distribution) -> bool:
 
 def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
     # Some libraries look for this directory. Its files stay here, because a channel's URL may have a token.
-    yield Package(METADATA_DIRECTORY, (f"{environment.prefix}/{METADATA_DIRECTORY}",), is_native=False)
+    yield Package(METADATA_DIRECTORY, (f"{environment.prefix}/{METADATA_DIRECTORY}",), is_native=False, is_public=True)
     prefix = environment.prefix
     real_prefix = os.path.realpath(prefix)
 
@@ -250,7 +256,8 @@ def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
     for record in environment.list_records():
         found = map(os.path.split, _select_existing(prefix, record.files))
         paths = tuple(f"{resolve(parent)}/{name}" for parent, name in found)
-        yield Package(record.name, paths, is_native=record.name == _LEVEL_PACKAGE and record.version != "1")
+        is_native = record.name == _LEVEL_PACKAGE and record.version != "1"
+        yield Package(record.name, paths, is_native, record.is_public)
 
 
 def _list_distribution_files(distribution: Distribution, *, has_python: bool) -> Iterator[str]:

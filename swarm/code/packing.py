@@ -26,6 +26,8 @@ from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import measure_member
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import list_names
 from swarm.formatting.secrets import remove_url_credentials
 from swarm.functions.distributions import (
     OWN_DISTRIBUTION,
@@ -62,6 +64,7 @@ class Project:
         installed: The packages that travel as they are installed.
         installation: How workers use those and the compiled modules. It is set once they have been uploaded.
         archive: The input that has those packages.
+        trusts_workers: A worker's report may add packages that are not public.
     """
 
     files: Mapping[Path, Path]
@@ -78,6 +81,7 @@ class Project:
     installed: Installed = attrs.field(factory=Installed)
     installation: Installation | None = None
     archive: ContentRef | None = None
+    trusts_workers: bool = False
 
     @property
     def package_names(self) -> frozenset[str]:
@@ -111,7 +115,10 @@ class Project:
             return self._choose_packages(optional, ())
         project = self._choose_packages(optional, {*providers} - distributions)
         if compiled := select_copyable(one for one in distributions if one.name not in project.package_names):
-            return project._choose_packages(optional, compiled)
+            project = project._choose_packages(optional, compiled)
+        private = project.installed.list_private() - self.installed.list_private()
+        if private and not self.trusts_workers:  # a worker could claim to lack them only in order to get them
+            raise ConfigurationError(f"{list_names(sorted(private))} may be private, which needs --trusted-only")
         return project
 
     def has_module(self, module: Module) -> bool:

@@ -136,6 +136,7 @@ class OtherMachines(SharedSwarm):
         self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
         self._copying: Final = choose_copying(may_move=options.may_move)
+        self._trusts_workers: Final = self.job_options.trusted_only or bool(options.places)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
         #: The words of the bundle's modules.
@@ -368,7 +369,8 @@ class OtherMachines(SharedSwarm):
 
     def _collect(self, modules: Sequence[str]) -> Project:
         copying = Copying.NEVER if self.is_in_place else self._copying
-        return _collect(modules, self.layout, copying, is_in_place=self.is_in_place)
+        project = _collect(modules, self.layout, copying, is_in_place=self.is_in_place)
+        return attrs.evolve(project, trusts_workers=self._trusts_workers)
 
     def _prepare(self, run: Run, project: Project) -> Project:
         """Upload the packages that travel as they are installed, if a worker can run compiled files."""

@@ -2,14 +2,18 @@
 
 import os
 
+import attrs
 import pytest
 
 from swarm.code.conda import CondaEnvironment
+from swarm.code.copying import Copying
 from swarm.code.installed import Installed
+from swarm.errors import ConfigurationError
 from swarm.functions.distributions import Distribution
 from swarm.privacy.known import INITIAL_VARIABLES
 from tests.conda_environment import COMPILED, SITE, add_package, install_compiled
 from tests.package_index import write_files
+from tests.swarm.code.projects import collect
 
 
 def install(site, **options):
@@ -69,3 +73,18 @@ def test_a_variable_of_activation_stays_if_it_was_removed_or_may_be_secret(
         monkeypatch.setenv("TOOL_DATA", current.format(tmp_path))
 
     assert ("TOOL_DATA" in Installed(frozenset([CondaEnvironment(str(tmp_path))])).list_variables()) == is_sent
+
+
+@pytest.mark.usefixtures("index")
+def test_only_a_trusted_workers_report_adds_a_private_package(project, tmp_path):
+    environment = CondaEnvironment(f"{tmp_path}/env")
+    add_package(tmp_path / "env", "mafft", {"bin/mafft": ""})
+    bundle = attrs.evolve(collect(project, {"job.py": ""}), copying=Copying.IF_USEFUL)
+    assert environment.name in bundle.add_optional([environment]).package_names
+
+    add_package(tmp_path / "env", "assay", {"bin/assay": ""}, channel="our-lab")
+    os.utime(tmp_path / "env/conda-meta", ns=(1, 1))  # both changes may fall within one tick of the clock
+
+    with pytest.raises(ConfigurationError, match="assay may be private"):
+        bundle.add_optional([environment])
+    assert environment.name in attrs.evolve(bundle, trusts_workers=True).add_optional([environment]).package_names
