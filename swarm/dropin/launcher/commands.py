@@ -71,7 +71,7 @@ def locate_command(name: str) -> str | None:
     Raises:
         ConfigurationError: It is an interpreter.
     """
-    if re.fullmatch(_PYTHON, os.path.basename(name)) and not os.path.isdir(name):
+    if re.fullmatch(_PYTHON, os.path.basename(name)) and not _may_be_script(name):
         raise ConfigurationError(
             f"swarm python takes a script or a command, but {name} is an interpreter",
             hint="leave it out; to choose one, activate its environment, or put its directory first on PATH",
@@ -102,6 +102,15 @@ def read_command(path: str) -> Command:
     if python is None or not os.access(python, os.X_OK):
         raise ConfigurationError(f"{script} needs {program}, which was not found", hint=f"install {name} again")
     return Command(python, flags, script)
+
+
+def _may_be_script(path: str) -> bool:
+    """Return whether Python could run a path. A compiled program has null bytes in its header."""
+    if not os.path.isfile(path):
+        return os.path.exists(path)
+    with open(path, "rb") as file:
+        start = file.read(_HEAD_BYTES)
+    return start.startswith(b"PK") or b"\0" not in start  # the first is a zip application
 
 
 def _read_head(path: str) -> str:

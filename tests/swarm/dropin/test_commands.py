@@ -131,6 +131,12 @@ def test_an_interpreter_in_place_of_the_script_is_explained(swarm, name):
     assert "is an interpreter" in " ".join(done.stderr.split())
 
 
+def test_a_script_with_the_name_of_an_interpreter_runs(swarm, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", os.path.dirname(sys.executable))
+    (tmp_path / "hello-python").write_text("print('hello')")
+    assert swarm("python", str(tmp_path / "hello-python")).stdout == "hello\n"
+
+
 def test_a_command_with_an_old_interpreter_runs_plainly(swarm, directory):
     python = write_program(directory / "python3.8", '#!/bin/sh\n[ "$1" = -E ] && echo 3.8 && exit\necho "$@"; exit 7')
     script = write_program(directory / "tool", f"#!{python} -s\n")
