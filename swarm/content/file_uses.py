@@ -21,8 +21,7 @@ MAX_KEYS: Final = 10_000
 MAX_PATHS: Final = 500
 #: A path with this ending stands for all present and future members of its directory.
 MEMBERS: Final = "/*"
-#: This stands for the paths that a subprocess may have examined without opening them. A call that has run any command
-#: has the ``STATUS`` of it, and one that has run a shell script has ``LISTED`` it.
+#: A call that has run a command has the ``STATUS`` of this, which stands for the paths that it has not opened.
 UNSEEN: Final = "?"
 
 

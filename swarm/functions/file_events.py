@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import enum
+import functools
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 __all__: list[str] = []
@@ -54,6 +55,19 @@ _OPERATIONS: Final = {
     "shutil.rmtree": (Operation.REMOVE_TREE,),
 }
 FILE_EVENTS: Final = frozenset({"open", "os.truncate", "sqlite3.connect", *_OPERATIONS})
+#: The functions that raise those events, and that can be wrapped.
+AUDITED: Final = {
+    "_sqlite3.connect": "sqlite3.connect",
+    "io.open": "open",
+    "os.open": "open",
+    "os.fchdir": "os.chdir",
+    "os.replace": "os.rename",
+    "os.unlink": "os.remove",
+    **{event: event for event in FILE_EVENTS if event.startswith("os.")},
+}
+#: The parameters of those functions that their events need, in their order.
+_PARAMETERS: Final = ("database", "file", "path", "src", "dst", "flags", "mode")
+_MODE_FLAGS: Final = {"a": os.O_APPEND, "w": os.O_TRUNC, "x": os.O_EXCL}
 #: A command may do anything to any file.
 COMMAND_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"})
 #: The operations that change nothing.
@@ -72,9 +86,32 @@ def decode_event(event: str, args: tuple[Any, ...]) -> list[tuple[Operation, str
     return operations
 
 
+def describe_call(name: str, args: tuple[Any, ...], options: Mapping[str, Any]) -> tuple[str, tuple[Any, ...]] | None:
+    """Return the event that a function in ``AUDITED`` will raise, or None if its path is relative to a descriptor."""
+    if options:
+        if any(value is not None for key, value in options.items() if key.endswith("dir_fd")):
+            return None
+        args += tuple(options[key] for key in _PARAMETERS if key in options)
+    if name == "io.open":
+        return "open", (args[0], None, _encode_mode(args[1] if len(args) > 1 else "r"))
+    if name == "os.open":
+        return "open", (args[0], None, args[1])
+    event = AUDITED[name]
+    count = len(_OPERATIONS[event]) if event in _OPERATIONS else 1
+    return event, args[:count] or (None,)
+
+
+@functools.cache
+def _encode_mode(mode: str) -> int:
+    flags = sum(flag for letter, flag in _MODE_FLAGS.items() if letter in mode)
+    if "+" in mode:
+        return flags | os.O_RDWR
+    return flags | os.O_WRONLY if flags else os.O_RDONLY
+
+
 def decode_flags(flags: int) -> Iterator[Operation]:
     """Yield the operations that some flags of ``os.open`` allow."""
-    if not flags & (os.O_WRONLY | os.O_TRUNC):
+    if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
         yield Operation.READ
     if flags & os.O_EXCL and not flags & os.O_APPEND:
         yield Operation.CREATE

@@ -1,36 +1,50 @@
-"""The record of the shared files that each call in a sandbox reads, lists, misses and writes.
+"""The rules for what a call has read, listed, missed and written. Every lane records its calls with these.
 
-An audit hook sees what Python opens, the observer's wrappers report what it tests, and inotify sees what anything else
-opens. A process that may have missed something reports no uses, so its calls depend on all shared files.
+A lane only decides which paths concern it, and how it stores their uses. It learns of ``AUDITED`` functions from an
+audit hook or from their wrappers, whichever costs it less.
 """
 
 from __future__ import annotations
 
-import collections
-import contextlib
-import enum
+import abc
+import functools
+import importlib
 import itertools
 import os
+import posix  # the functions of os are wrapped
 import re
+import subprocess
 import sys
-import zlib
-from collections.abc import Callable, Collection, Iterable, Iterator
-from threading import RLock, get_ident
-from typing import Any, Final
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Final
 
-from swarm.content.environment import MAX_OBSERVATIONS
-from swarm.content.file_archive import Action, Stored
-from swarm.content.file_uses import MAX_KEYS, MAX_PATHS, MEMBERS, UNSEEN, CallUses, TaskUses, Use, build_key
-from swarm.content.layout import Layout, find_root
-from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, WRITING_FLAGS, Operation, decode_event
-from swarm.functions.inotify import MAX_WATCHES, WATCHES_VARIABLE, OpenWatcher
-from swarm.functions.inputs import Arguments, Inputs
-from swarm.functions.wrappers import get_package, iter_frames
+from swarm.content.file_uses import MEMBERS, UNSEEN, Use
+from swarm.functions.file_events import AUDITED, Operation, decode_event, describe_call
+from swarm.functions.wrappers import (
+    SCRIPT_SUFFIXES,
+    SHELL_WORD,
+    Announcer,
+    find_direct_caller,
+    get_package,
+    iter_frames,
+    watch_method,
+)
 
 __all__: list[str] = []
 
-#: The events are read once Python has opened this many further files, so that their queue does not overflow.
-_BATCH: Final = 2 * MAX_PATHS
+#: A text that has a directory or a suffix is probably a path.
+PATH: Final = re.compile(r"/|\.[^\W\d]")
+#: These have no audit event, or one without the command's directory. Each has the method that gets its arguments.
+UNAUDITED: Final = {
+    "os.access": "_on_access",
+    "os.fstat": "_on_fstat",
+    "os.lstat": "_on_stat",
+    "os.stat": "_on_stat",
+    "os.system": "_on_system",
+    # h5py, PyArrow, Polars and xarray call these before they pass a path to compiled code.
+    "os.fsencode": "_on_conversion",
+    "os.path.expanduser": "_on_conversion",
+}
 #: These list the program's directory, but only look for modules and their metadata.
 _PACKAGE_FINDERS: Final = frozenset(
     {"_frozen_importlib_external", "importlib", "importlib_metadata", "pkg_resources", "pkgutil"}
@@ -41,366 +55,158 @@ _PATH_MODULES: Final = frozenset({"genericpath", "glob", "os", "pathlib", "posix
 _STATUS_FUNCTIONS: Final = frozenset({"getatime", "getctime", "getmtime", "lstat", "stat"})
 #: These give the same result whether or not the path exists.
 _PREPARING_FUNCTIONS: Final = frozenset({"makedirs", "mkdir", "realpath", "resolve"})
-
-#: An argument that has a directory or a suffix is probably a path.
-_PATH: Final = re.compile(r"/|\.[^\W\d]")
-_SHELL_SCRIPT: Final = re.compile(r"\.(ba|z)?sh\b")
-_EVENTS: Final = FILE_EVENTS | COMMAND_EVENTS
-
-_Uses = dict[Use, set[str]]
-_FindOriginal = Callable[[str], Stored | None]
-
-
-class Access(enum.Flag):
-    """The ways in which Python has opened a file during a call."""
-
-    UNKNOWN = 0
-    READ = enum.auto()
-    WRITE = enum.auto()
-    APPEND = enum.auto()
-    DATABASE = enum.auto()
-
-
-_ACCESSES: Final = {
-    Operation.READ: Access.READ,
-    Operation.WRITE: Access.WRITE,
-    Operation.REPLACE: Access.WRITE,
-    Operation.REMOVE: Access.WRITE,
-    Operation.CREATE: Access.READ | Access.WRITE,
-    Operation.TRUNCATE: Access.READ | Access.WRITE,
-    Operation.APPEND: Access.APPEND,
-    Operation.CONNECT: Access.DATABASE,
-}
+TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtime_ns"})
+#: The output of these depends on the times of their files. No observation tells them from those that only read.
+_TIME_PROGRAMS: Final = frozenset({"7z", "date", "find", "gzip", "ls", "make", "pigz", "rsync", "stat", "tar", "zip"})
+_REDIRECTIONS: Final = {">": Operation.REPLACE, ">>": Operation.APPEND}
 _READS: Final = frozenset({Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.TRUNCATE})
+LISTINGS: Final = frozenset({Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY})
 
 
-class FileRecorder:
+def find_functions(names: Iterable[str]) -> dict[str, Any]:
+    """Return the functions that have some full names at present."""
+    functions = {}
+    for name in names:
+        module, _, attribute = name.rpartition(".")
+        try:
+            functions[name] = getattr(importlib.import_module(module), attribute)
+        except ImportError:  # Python may have been built without SQLite
+            continue
+    return functions
+
+
+class FileRecorder(abc.ABC):
     """The recorder of this process.
 
-    Args:
-        layout: The paths, as this process has them.
-        prefix: See ``View``. With one, a C library could reach the host's own files, so the record is never complete.
+    Attributes:
+        uses_times: The current call has run a program that uses the times of its files. The lane resets this.
     """
 
-    def __init__(self, layout: Layout, prefix: str = "") -> None:
-        self._layout: Final = layout
-        self._prefix: Final = prefix
-        self._is_complete = bool(layout.shared) and not prefix
-        self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
-        self._watcher: OpenWatcher | None = None
-        self._watcher_lock: Final = RLock()
-        #: The thread that is doing the view's own work.
-        self._paused: int | None = None
-        #: The paths with which Python has opened files to read them, and databases. They are examined later, together.
-        self._unresolved: Final[dict[Access, set[str]]] = {Access.READ: set(), Access.DATABASE: set()}
-        #: The names of the files that this call has opened in each way, by their directories.
-        self._accesses: dict[Access, dict[str, set[str]]] = _create_accesses()
-        #: The same for the databases of earlier calls, which may still be open.
-        self._databases: Final[dict[str, set[str]]] = collections.defaultdict(set)
-        #: What has happened since the last call ended. Of the files in ``_opened``, only inotify has told.
-        self._uses: _Uses = collections.defaultdict(set)
-        self._opened: Final[set[str]] = set()
-        #: The number of times that Python has listed each directory.
-        self._listings: collections.Counter[str] = collections.Counter()
-        self._inputs: Final[Inputs[tuple[Use, str]]] = Inputs()
-        self._lasting: Final[_Uses] = collections.defaultdict(set)
-        self._common: tuple[int, ...] = ()
-        self._calls: list[CallUses] = []
-        self._room = 0
-        #: The first paths that have been read since the last report.
-        self._checksums: Final[dict[int, None]] = {}
+    #: The number of a command's arguments that are searched for paths, or None for all.
+    max_arguments: ClassVar[int | None] = None
 
-    def install(self) -> None:
-        read = self._unresolved[Access.READ]
-        connected = self._unresolved[Access.DATABASE]
+    def __init__(self) -> None:
+        self.uses_times = False
 
-        def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if event not in _EVENTS:
-                return
-            if event == "open" and type(args[0]) is str and not args[2] & WRITING_FLAGS:
-                read.add(args[0])
-                if not len(read) % _BATCH:
-                    self._mute_busy()
-            elif self._paused == get_ident():
-                return
-            elif event == "sqlite3.connect" and type(args[0]) is str and ":" not in args[0]:
-                connected.add(args[0])
-            else:
-                self._note_event(event, args)
+    def wrap(self, name: str, function: Any) -> Announcer:
+        """Return a wrapper that reports to this recorder, for a function in ``AUDITED`` or ``UNAUDITED``."""
+        if name in AUDITED:
+            return Announcer(function, functools.partial(self._on_audited, name))
+        return Announcer(function, functools.partial(self._observe, getattr(self, UNAUDITED[name])))
 
-        sys.addaudithook(audit)
+    def watch_commands(self) -> None:
+        watch_method(subprocess.Popen, "__init__", functools.partial(self._observe, self._on_command))
 
-    def begin_task(self) -> None:
-        """Start a report. The first also starts the watches, which a keeper must not share with its forks."""
-        if self._is_complete and self._watcher is None:
-            os.register_at_fork(before=self._give_up)  # what a fork tests is lost with it
-            with self.pause(), self._survive_errors():
-                self._watcher = OpenWatcher(self._layout.shared, self._max_watches)
-        for use, paths in self._lasting.items():
-            self._lasting[use] = self._summarize(paths)
-        self._common = _build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
-        self._calls = []
-        self._room = MAX_KEYS - len(self._common)
-
-    def begin_call(self, index: int | None) -> None:
-        if index not in (None, len(self._calls)):  # a call that could not be loaded has left a gap in the report
-            self._room = -1
-        self._resolve()
-        self._accesses = _create_accesses()
-
-    @contextlib.contextmanager
-    def pause(self, *, lists_all: bool = False) -> Iterator[set[str]]:
-        """Ignore the view's own work, but not that of other threads and processes.
-
-        Args:
-            lists_all: That work may list any shared directory.
-
-        Yields:
-            A set, to which the view must add the paths that it opens.
-        """
-        self._resolve()
-        self._collect()
-        self._paused = get_ident()
-        own: set[str] = set()
-        try:
-            yield own
-        finally:
-            if (watcher := self._watcher) is not None:
-                with self._watcher_lock, self._survive_errors():
-                    watcher.read()
-                    own |= watcher.watch_new()
-            self._collect(own, lists_all=lists_all)
-            self._unresolved[Access.READ].clear()  # inotify has seen those of other threads
-            self._paused = None
+    def note_event(self, event: str, args: tuple[Any, ...]) -> None:
+        """Note one of ``FILE_EVENTS``."""
+        for operation, file in reversed(decode_event(event, args)):  # an update's write precedes its read
+            self.note(operation, file)
 
     def note(self, operation: Operation, file: str) -> None:
-        if (path := self._find_shared(file)) is None:
+        if (path := self._find_path(file)) is None:
             return
-        directory, _, name = path.rpartition("/")
-        for access in _ACCESSES.get(operation, ()):
-            self._add_access(access, directory, [name])
+        self._add_operation(operation, path)
         if operation in _READS:
-            self._uses[Use.READ].add(path)
-        elif operation in (Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY):
-            self._note_listing(path, has_status=operation is Operation.SCAN)
+            self._add_use(Use.READ, path)
+        elif operation in LISTINGS and (package := get_package(next(iter_frames()))) not in _PACKAGE_FINDERS:
+            self._add_use(Use.LISTED, path + MEMBERS)
+            if operation is Operation.SCAN and package not in _PATH_MODULES:
+                self._add_use(Use.STATUS, path + MEMBERS)
 
-    def note_test(self, file: Any, *, directory: int | None = None, has_status: bool = False) -> None:
-        """Note a path that has been examined without opening it, or on which a function has failed.
+    def note_command(self, command: Any) -> None:
+        self._observe(self._on_system, command)
+
+    def note_failure(self, file: Any) -> None:
+        """Note a path on which a function has failed."""
+        self._observe(self._note_test, file)
+
+    @abc.abstractmethod
+    def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
+        """Call a method that notes something, unless that is not a call's doing."""
+
+    @abc.abstractmethod
+    def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
+        """Return the absolute form of a path, or None if it does not concern this lane."""
+
+    @abc.abstractmethod
+    def _add_operation(self, operation: Operation, path: str) -> None:
+        """Store what is about to happen to a path."""
+
+    @abc.abstractmethod
+    def _add_use(self, use: Use, path: str) -> None:
+        """Store that the current call depends on a path."""
+
+    @abc.abstractmethod
+    def _add_named(self, path: str) -> None:
+        """Store a path that a C library or a subprocess is about to get. The call reads it, unless it changes it."""
+
+    @abc.abstractmethod
+    def _add_redirection(self, operation: Operation, path: str) -> None:
+        """Store a path that a shell is about to write."""
+
+    def _note_named(self, file: str) -> None:
+        is_path = PATH.search(file) and not file.startswith("-") and " " not in file
+        if (is_path or posix.access(file, os.F_OK)) and (path := self._find_path(file, is_opened=False)):
+            self._add_named(path)
+
+    def _note_test(self, file: Any, directory: int | None = None, *, has_status: bool = False) -> None:
+        """Note a path that is examined without opening it.
 
         Args:
             file: The path, or a descriptor.
             directory: The descriptor of the directory to which the path is relative.
-            has_status: The function has returned the file's times.
+            has_status: The function returns the file's times.
         """
-        if self._paused == get_ident() or not self._layout.shared:
-            return
         if isinstance(file, int):
             file = os.readlink(f"/proc/self/fd/{file}")
         elif directory is not None:
             file = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), os.fsdecode(file))
-        if (path := self._find_shared(os.fsdecode(file))) is None:
+        if (path := self._find_path(os.fsdecode(file), is_opened=False)) is None:
             return
         frames = itertools.takewhile(lambda frame: get_package(frame) in _PATH_MODULES, iter_frames())
         *_, function = ("stat", *(frame.f_code.co_name for frame in frames))
         if function in _PREPARING_FUNCTIONS:
-            self._uses[Use.WRITTEN].add(path)
+            self._add_use(Use.WRITTEN, path)
         else:
-            self._uses[Use.STATUS if has_status and function in _STATUS_FUNCTIONS else Use.READ].add(path)
+            self._add_use(Use.STATUS if has_status and function in _STATUS_FUNCTIONS else Use.READ, path)
 
-    def get_access(self, path: str) -> Access:
-        directory, _, name = path.rpartition("/")
-        found = Access.UNKNOWN
-        for access, names in self._accesses.items():
-            if name in names.get(directory, ()):
-                found |= access
-        return found
+    def _on_audited(self, name: str, /, *args: Any, **options: Any) -> None:
+        if event := describe_call(name, args, options):
+            self.note_event(*event)
 
-    def list_written(self) -> set[str]:
-        """Return the files that Python has opened for writing during this call, apart from databases."""
-        paths: set[str] = set()
-        for directory, names in list(self._accesses[Access.WRITE].items()):
-            paths.update(f"{directory}/{name}" for name in names.difference(self._databases.get(directory, ())))
-        return paths
+    def _on_access(self, path: Any, *_args: object, dir_fd: int | None = None, **_options: object) -> None:
+        self._note_test(path, dir_fd)
 
-    def end_call(self, arguments: Arguments | None, touched: Collection[str], find_original: _FindOriginal) -> None:
-        """Finish the record of a call. This must happen within ``pause``.
+    def _on_stat(self, path: Any, *, dir_fd: int | None = None, **_options: object) -> None:
+        self._note_test(path, dir_fd, has_status=True)
 
-        Args:
-            arguments: None for imports and an initializer, whose uses count for all later calls.
-            touched: The paths that it may have changed.
-            find_original: Returns the caller's version of one.
-        """
-        uses = self._uses
-        self._uses = collections.defaultdict(set)
-        outputs = self._classify(uses, touched, find_original)
-        for path in itertools.islice(itertools.chain(uses[Use.LISTED], uses[Use.READ]), MAX_OBSERVATIONS):
-            self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
-        items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
-        own = {(Use.WRITTEN, path) for path in self._summarize(outputs)}
-        if not self._is_complete:
-            return
-        if arguments is None:
-            self._common += self._keep(items | own)
-            self._room -= len(items | own)
-            return
-        start = f"{self._layout.directory}/"
-        counting, lasting = self._inputs.add_call(arguments, {item: item[1].removeprefix(start) for item in items})
-        # A C library may have tested a path among the arguments.
-        named = filter(None, map(self._find_shared, filter(_PATH.search, arguments.texts)))
-        own.update((Use.READ, path) for path in named if path not in touched)
-        call = CallUses(_build_keys(own | counting), self._keep(lasting))
-        self._room -= 1 + len(call.own) + len(call.lasting)
-        if self._room >= 0:
-            self._calls.append(call)
+    def _on_fstat(self, fd: int) -> None:
+        if not TIME_FIELDS.isdisjoint(next(iter_frames()).f_code.co_names):  # most callers only want the size
+            self._note_test(fd, has_status=True)
 
-    def take_report(self) -> tuple[tuple[int, ...], TaskUses | None]:
-        """Return ``read_files`` and ``uses`` of the task's ``EnvironmentReport``."""
-        read_files = tuple(itertools.islice(self._checksums, MAX_OBSERVATIONS))
-        self._checksums.clear()
-        if not (self._is_complete and self._calls) or len(self._common) > MAX_KEYS:
-            return read_files, None
-        return read_files, TaskUses(self._common, tuple(self._calls))
+    def _on_conversion(self, filename: Any) -> None:
+        package = get_package(find_direct_caller())
+        if package != "swarm" and package not in sys.stdlib_module_names:
+            self._note_named(os.fsdecode(filename))
 
-    def _note_event(self, event: str, args: tuple[Any, ...]) -> None:
-        if event in COMMAND_EVENTS:
-            self._uses[Use.STATUS].add(UNSEEN)
-            if _SHELL_SCRIPT.search(repr(args[:2])):  # the further ones have its variables
-                self._uses[Use.LISTED].add(UNSEEN)
-            return
-        if event == "os.chdir":
-            self._resolve()
-        for operation, file in decode_event(event, args):
-            self.note(operation, file)
+    def _on_system(self, command: Any) -> None:
+        self._on_command(None, command)
 
-    def _classify(self, uses: _Uses, touched: Collection[str], find_original: _FindOriginal) -> set[str]:
-        """Add what only inotify and the changes have shown to a call's uses, and return its new files."""
-        outputs = set()
-        for path in touched:
-            self._opened.discard(path)
-            original = find_original(path)
-            if original is None:
-                outputs.add(path)
-            elif original.entry.action is Action.DIRECTORY and not os.path.isdir(path):
-                uses[Use.READ].add(path)
-                uses[Use.LISTED].add(path + MEMBERS)
-            elif original.entry.action is Action.DIRECTORY or self.get_access(path):
-                uses[Use.WRITTEN].add(path)
-            else:  # a C library or a subprocess may have read it too
-                uses[Use.READ].add(path)
-        if UNSEEN in uses[Use.STATUS] and any(map(_SHELL_SCRIPT.search, self._opened)):
-            uses[Use.LISTED].add(UNSEEN)
-        uses[Use.READ] |= self._opened
-        self._opened.clear()
-        return outputs
+    def _on_command(self, _process: object, args: Any, *_args: object, cwd: Any = None, **_options: object) -> None:
+        self._add_use(Use.STATUS, UNSEEN)
+        directory = os.fsdecode(cwd or "")
+        arguments = args if isinstance(args, list | tuple) else [args]
+        for argument in map(os.fsdecode, arguments[: self.max_arguments]):
+            for redirection, quoted in dict.fromkeys([("", argument), *SHELL_WORD.findall(argument)]):
+                word = quoted.strip("'\"")
+                self.uses_times |= os.path.basename(word) in _TIME_PROGRAMS
+                self._note_word(os.path.join(directory, word), redirection)
 
-    def _keep(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
-        """Let some uses count for all later calls, and return the keys of those that are new."""
-        new = [(use, path) for use, path in items if path not in self._lasting[use]]
-        for use, path in new:
-            self._lasting[use].add(path)
-        return _build_keys(new)
-
-    def _summarize(self, paths: set[str]) -> set[str]:
-        """Return at most ``MAX_PATHS`` paths that cover some others, or give up."""
-        if len(paths) <= MAX_PATHS:
-            return paths
-        count = len(paths)
-        summary = set()
-        for start, names in sorted(_group_by_directory(paths).items(), key=lambda item: -len(item[1])):
-            if count > MAX_PATHS:
-                summary.add(start[:-1] + MEMBERS)
-                count -= len(names) - 1
-            else:
-                summary.update(start + name for name in names)
-        if count > MAX_PATHS:
-            self._give_up()
-            return set()
-        return summary
-
-    def _note_listing(self, path: str, *, has_status: bool) -> None:
-        package = get_package(next(iter_frames()))
-        self._listings[path] += 1
-        if package in _PACKAGE_FINDERS:
-            return
-        self._uses[Use.LISTED].add(path + MEMBERS)
-        if has_status and package not in _PATH_MODULES:
-            self._uses[Use.STATUS].add(path + MEMBERS)
-
-    def _find_shared(self, file: str) -> str | None:
-        with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or no file can have that name
-            path = self._layout.resolve(file)
-            if find_root(path, self._layout.shared) and b"/__pycache__" not in os.fsencode(path):
-                return path
-        return None
-
-    def _add_access(self, access: Access, directory: str, names: Collection[str]) -> None:
-        self._accesses[access][directory].update(names)
-        if access is Access.DATABASE:
-            self._databases[directory].update(names)
-
-    def _resolve(self) -> None:
-        """Examine the unresolved paths. Those in one directory are treated together."""
-        for access, unresolved in self._unresolved.items():
-            files = unresolved.copy()  # other threads may be adding to it
-            unresolved.difference_update(files)
-            for start, names in _group_by_directory(files).items():
-                directory = self._find_shared(start or os.curdir)
-                if directory is None:  # a file may be shared by itself
-                    for name in names:
-                        self.note(Operation.READ if access is Access.READ else Operation.CONNECT, start + name)
-                    continue
-                self._add_access(access, directory, names)
-                paths = [directory + MEMBERS] if len(names) > MAX_PATHS else [f"{directory}/{name}" for name in names]
-                self._uses[Use.READ].update(paths)
-
-    def _mute_busy(self) -> None:
-        if self._paused is None and (watcher := self._watcher) is not None:
-            with self._watcher_lock, self._survive_errors():
-                watcher.read(mutes=True)
-
-    def _collect(self, ignored: Collection[str] = (), *, lists_all: bool = False) -> None:
-        if (watcher := self._watcher) is None:
-            return
-        listings = self._listings
-        self._listings = collections.Counter()
-        with self._watcher_lock, self._survive_errors():
-            watcher.read()
-            self._opened.update(watcher.opened.difference(ignored))
-            for path, count in () if lists_all else watcher.listed.items():
-                if count > listings[path] and path not in ignored:
-                    self._uses[Use.LISTED].add(path + MEMBERS)
-                    self._uses[Use.READ].add(path + MEMBERS)  # du, for example, gets their sizes without opening them
-            watcher.opened.clear()
-            watcher.listed.clear()
-
-    @contextlib.contextmanager
-    def _survive_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except (AttributeError, ImportError, OSError):  # the first two mean that Python cannot call inotify
-            self._give_up()
-
-    def _give_up(self) -> None:
-        """Report no uses from now on. The process may have cached whatever has been missed."""
-        self._is_complete = False
-        watcher = self._watcher
-        self._watcher = None
-        if watcher is not None:
-            watcher.close()
-
-
-def _create_accesses() -> dict[Access, dict[str, set[str]]]:
-    return {access: collections.defaultdict(set) for access in Access}
-
-
-def _group_by_directory(paths: Collection[str]) -> dict[str, list[str]]:
-    """Return the last parts of some paths by the rest, which is empty or ends with a slash."""
-    groups = collections.defaultdict(list)
-    for path in paths:
-        end = path.rfind("/") + 1
-        groups[path[:end]].append(path[end:])
-    return groups
-
-
-def _build_keys(items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
-    return tuple(build_key(use, os.fsencode(path)) for use, path in items)
+    def _note_word(self, file: str, redirection: str) -> None:
+        if redirection:
+            if path := self._find_path(file):
+                self._add_redirection(_REDIRECTIONS[redirection], path)
+        elif file.lower().endswith(SCRIPT_SUFFIXES) and posix.access(file, os.F_OK):
+            self.note(Operation.READ, file)  # the user may edit it while the command runs
+        else:
+            self._note_named(file)

@@ -82,7 +82,6 @@ _REPEATED_KINDS: Final = frozenset(
 _DIRECTORY_FIELDS: Final = frozenset(
     {"S_IMODE", "filemode", "getctime", "getmtime", "st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns"}
 )
-_TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtime_ns"})
 _ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
@@ -194,7 +193,6 @@ class Observer:
         wrappers += [Announcer(one, self._note_attributes) for one in extended]
         wrappers += [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]
         wrappers.append(Announcer(os.fsencode, self._note_encoded))
-        wrappers.append(Announcer(os.fstat, self._note_descriptor))
         creators = (tempfile.mkdtemp, tempfile._mkstemp_inner)  # type: ignore[attr-defined]
         wrappers += [Wrapper(one, self._note_error, self._note_created) for one in creators]
         with contextlib.suppress(ImportError):  # Python may have been built without it
@@ -346,27 +344,23 @@ class Observer:
         return name
 
     def _note_error(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
-        self._note_test(error.filename)
+        self._note_failure(error.filename)
         if error.errno == errno.ENOENT:
             self._note_missing(error.filename)
         else:
             self._note_read_only(error)
 
-    def _note_test(self, path: Any, *, directory: int | None = None, has_status: bool = False) -> None:
+    def _note_failure(self, path: Any) -> None:
         if self._view is not None and path is not None:
-            self._view.recorder.note_test(path, directory=directory, has_status=has_status)
+            self._view.recorder.note_failure(path)
 
     def _note_unmade(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
-        self._note_test(error.filename)
+        self._note_failure(error.filename)
         self._note_read_only(error)
-
-    def _note_descriptor(self, fd: int) -> None:
-        if not _TIME_FIELDS.isdisjoint(sys._getframe(2).f_code.co_names):
-            self._note_test(fd, has_status=True)
 
     def _note_open_error(self, error: OSError, file: Any, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
         if error.errno == errno.ENOENT and "r" not in mode:
-            self._note_test(os.path.dirname(file))
+            self._note_failure(os.path.dirname(file))
             self._note_missing(os.path.dirname(file))
             if self._view is not None and (name := self._name_path(os.path.dirname(file))):
                 self._add(Kind.DESTINATION, name)
@@ -416,8 +410,7 @@ class Observer:
             if self._is_shared(name) and has_other_spelling(name):
                 self._add(Kind.SPELLING, name)
 
-    def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **kwargs: Any) -> None:
-        self._note_test(path, directory=kwargs.get("dir_fd"))
+    def _note_access(self, is_allowed: bool, path: Any, *_args: Any, **_kwargs: Any) -> None:
         if not is_allowed:
             os.path.exists(path)
 
@@ -521,10 +514,7 @@ class Observer:
         """Note a missing file that a library is about to pass to C, as h5py does."""
         package = get_package(sys._getframe(2))
         is_library = package != "swarm" and package not in sys.stdlib_module_names
-        if is_library and self._is_shared(os.fsdecode(filename)):
-            if not posix.access(filename, os.F_OK):  # inotify sees only what is opened
-                self._note_test(filename)
-        elif is_library and self._is_in_call():
+        if is_library and self._is_in_call() and not self._is_shared(os.fsdecode(filename)):
             os.path.exists(filename)
 
     def _note_account(self, _key: object) -> None:
@@ -538,24 +528,18 @@ class Observer:
         ):
             self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
 
-    def _note_status(self, status: os.stat_result, path: Any, **kwargs: Any) -> None:
-        self._note_test(path, directory=kwargs.get("dir_fd"), has_status=True)
-        if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(_find_direct_caller().f_code.co_names):
+    def _note_status(self, status: os.stat_result, path: Any, **_kwargs: Any) -> None:
+        if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(_find_inquirer().f_code.co_names):
             self._note_directory(path)
 
     def _note_directory(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
-        if self._view is not None and self._is_own(_find_direct_caller()) and self._view.has_directory(path):
+        if self._view is not None and self._is_own(_find_inquirer()) and self._view.has_directory(path):
             self._note_attributes(path)
 
     def _note_attributes(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
         """Note a use of what does not travel with a shared path. A copy by ``shutil`` does well without it."""
         name = os.path.abspath(os.fsdecode(path))
-        if (
-            self._in_place is None
-            and self._is_in_call()
-            and self._is_own(_find_direct_caller())
-            and self._is_shared(name)
-        ):
+        if self._in_place is None and self._is_in_call() and self._is_own(_find_inquirer()) and self._is_shared(name):
             self._add(Kind.ATTRIBUTES, self._shorten(name))
 
     def _note_finalizer(
@@ -655,7 +639,7 @@ def _is_provided(kind: Kind, name: str) -> bool:
     return kind is Kind.MODULE and sys.modules.get(name) is not None
 
 
-def _find_direct_caller() -> FrameType:
+def _find_inquirer() -> FrameType:
     """Return the frame that has asked for a path's attributes, also through ``pathlib`` or ``os.path``."""
     for frame in iter_frames():
         if frame.f_code.co_name not in _ACCESSORS or get_package(frame) not in ("genericpath", "pathlib"):

@@ -40,8 +40,8 @@ from swarm.content.file_archive import (
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.formatting.counts import format_list
 from swarm.functions.file_events import decode_flags
-from swarm.functions.file_recorder import Access, FileRecorder
 from swarm.functions.inputs import Arguments
+from swarm.functions.sandbox_recorder import Access, SandboxRecorder
 from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
 
@@ -91,7 +91,7 @@ class View:
         #: The files that stay open for writing between calls.
         self._open: set[str] = set()
         self.is_program_running = False
-        self.recorder: Final = FileRecorder(self.layout, prefix)
+        self.recorder: Final = SandboxRecorder(self.layout, prefix)
         self._lay_out()
         self._stamps = self._list_upper()
         self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)

@@ -29,7 +29,8 @@ _INTERMEDIARIES: Final = frozenset(
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
 _OWN_MODULES: Final = (
     *(__name__, "swarm.functions.guest", "swarm.functions.in_place", "swarm.functions.observer"),
-    *("swarm.functions.file_recorder", "swarm.dropin.guest.witness"),
+    *("swarm.functions.file_recorder", "swarm.functions.sandbox_recorder"),
+    *("swarm.dropin.guest.hooks", "swarm.dropin.guest.local_recorder"),
 )
 #: What ``inspect`` reads from a built-in function or from one that is written in Python.
 _ATTRIBUTES: Final = (
@@ -82,7 +83,8 @@ class Wrapper:
         return result
 
     def __reduce__(self) -> tuple[object, ...]:
-        module = self.function.__module__.replace("posix", "os").lstrip("_")
+        module = self.function.__module__
+        module = "os" if module == "posix" else module.lstrip("_")
         return pkgutil.resolve_name, (f"{module}:{self.function.__name__}",)
 
 
@@ -193,6 +195,16 @@ def find_caller() -> FrameType | None:
         if is_probe or (package == "glob" and frame.f_code.co_name != "glob"):
             return None
     return None
+
+
+def find_direct_caller() -> FrameType:
+    """Return the frame that has called the innermost wrapper, even if that is an observer's."""
+    frame = sys._getframe(1)
+    has_wrapper = False
+    while frame.f_back is not None and (frame.f_globals is globals() or not has_wrapper):
+        has_wrapper |= frame.f_globals is globals()
+        frame = frame.f_back
+    return frame
 
 
 def get_package(frame: FrameType) -> str:

@@ -1,8 +1,7 @@
-"""The search for the names under which modules hold the functions that a witness wraps."""
+"""The search for the names under which modules hold the functions that a recorder wraps."""
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import gc
 import io
@@ -12,21 +11,16 @@ from collections.abc import Collection
 from types import CellType, FunctionType, ModuleType
 from typing import Any, Final
 
+from swarm.functions.file_events import AUDITED
+from swarm.functions.file_recorder import UNAUDITED, find_functions
+
 __all__: list[str] = []
 
 #: A module's namespace, a name in it, and the function that it had.
 Binding = tuple[dict[str, Any], str, Any]
 
-FUNCTIONS: Final[list[Any]] = [
-    *(open, os.open, os.listdir, os.scandir, os.stat, os.lstat, os.access, os.chdir, os.fchdir),
-    *(os.mkdir, os.remove, os.unlink, os.rename, os.replace, os.system),
-]
-with contextlib.suppress(ImportError):  # Python may have been built without it
-    import _sqlite3
-
-    FUNCTIONS.append(_sqlite3.connect)
-
-_IDS: Final = frozenset(map(id, FUNCTIONS))
+FUNCTIONS: Final = find_functions([*AUDITED, *UNAUDITED])
+_IDS: Final = frozenset(map(id, FUNCTIONS.values()))
 _FILE_IO_ID: Final = id(io.FileIO)
 _LIBRARY_DIRECTORY: Final = os.path.dirname(os.__file__)
 _HOLDERS: Final = (CellType, classmethod, functools.partial, staticmethod)

@@ -25,7 +25,8 @@ from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
 from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
-from swarm.dropin.guest.witness import UNRECORDED, Witness, get_witness
+from swarm.dropin.guest.local_recorder import UNRECORDED
+from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
 
 __all__: list[str] = []
@@ -287,30 +288,30 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
             took_s = time.monotonic() - started_at
             if witness is not None and task.key is not None:
                 data = _end_task(witness, values, took_s, pickle_values)
-    return (values, took_s, witness is not None and witness.has_appended), data
+    return (values, took_s, witness is not None and witness.files.has_appended), data
 
 
-def _call(witness: Witness | None, index: int, function: Callable[[], Any], arguments: object = ()) -> Any:
+def _call(witness: Witness | None, index: int, function: Callable[[], Any], arguments: Sequence[object] = ()) -> Any:
     if witness is None:
         return function()
-    witness.start_call(index)
+    witness.start_call(index, arguments)
     try:
         return function()
     finally:
-        witness.end_call(arguments)
+        witness.end_call()
 
 
 def _run_each(calls: Iterator[Any], values: list[Any], witness: Witness | None, limit_s: float | None) -> None:
     deadline = None if limit_s is None else time.monotonic() + limit_s
     for index, (function, scope, args, kwargs) in enumerate(calls):
         if witness is not None:
-            witness.start_call(index)
+            witness.start_call(index, (function, *args, kwargs))
         try:
             with _NO_SCOPE if scope is None else scope():
                 values.append(function(*args, **kwargs))
         finally:
             if witness is not None:
-                witness.end_call((function, *args, kwargs))
+                witness.end_call()
         if (deadline is not None and time.monotonic() > deadline) or _is_orphan():
             return
 
@@ -328,7 +329,7 @@ def _end_task(
 ) -> bytes | None:
     """Record a task, and return the pickle of its values if that was needed."""
     data = None
-    if values and witness.is_recording:
+    if values and not witness.budget.is_spent:
         try:  # noqa: SIM105 -- a context manager costs more than a small pickle
             data = pickle_values(values)
         except Exception:  # noqa: BLE001, S110 -- sending the values reports it

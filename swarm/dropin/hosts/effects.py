@@ -11,13 +11,13 @@ from typing import Final
 import msgspec
 
 from swarm.dropin.hosts.link import LinkLost
-from swarm.dropin.resuming.records import LENGTH_BYTES, Begun, Opened, TaskKey, Witnessed, append_record
+from swarm.dropin.resuming.records import LENGTH_BYTES, Begun, Digested, Opened, TaskKey, Witnessed, append_record
 from swarm.formatting.paths import show_path
 
 __all__: list[str] = []
 
 #: A host cannot add other records to the journal, because those have pickles.
-_RECORDS: Final = msgspec.msgpack.Decoder(Begun | Opened | Witnessed)
+_RECORDS: Final = msgspec.msgpack.Decoder(Begun | Digested | Opened | Witnessed)
 
 
 class Effects:
@@ -47,13 +47,13 @@ class Effects:
             del self._buffer[:end]
             self._add_record(record)
 
-    def _add_record(self, record: Begun | Opened | Witnessed) -> None:
+    def _add_record(self, record: Begun | Digested | Opened | Witnessed) -> None:
         if isinstance(record, Begun):
             self._unfinished.setdefault(record.task, set())
             return
         if isinstance(record, Opened):
             self._unfinished.setdefault(record.task, set()).add(record.path)
-        else:
+        elif isinstance(record, Witnessed):
             self._unfinished.pop(record.task, None)
         if (journal := self._get_journal()) is not None:
             with contextlib.suppress(OSError):  # a task without its record is not reused

@@ -21,7 +21,7 @@ from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.losses import Losses, describe_repetition
 from swarm.dropin.notices import NOTICES, wrap_notice
 from swarm.dropin.placement import Placement
-from swarm.dropin.resuming.history import Exemptions, History
+from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 from swarm.formatting.counts import format_list, list_names, number_of
@@ -37,7 +37,7 @@ _REPEAT_HINT: Final = "If that could affect the results, run the program without
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(
-    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False
+    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False, has_local=False
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
@@ -167,6 +167,7 @@ class Recorder:
             changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
             _program.valid += bool(valid)
+            _program.has_local |= any(self.runs.local_tasks.has_task(attempt.task) for attempt in valid)
             if not valid:
                 _causes.setdefault(str(changes[attempts[-1]]), call.context.name)
             elif self._position is not None:
@@ -218,7 +219,7 @@ class Recorder:
             keys = None if uses is None else uses.list_keys(attempt.place)
             exemptions = Exemptions(
                 local_tasks.has_task(attempt.task),
-                lambda path: local_tasks.covers(attempt.task, path, attempt.run + 1),
+                lambda path, existed: local_tasks.covers(attempt.task, path, attempt.run + 1, has_existed=existed),
                 is_script_or_log,
             )
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
@@ -242,14 +243,19 @@ def _finish() -> None:
         runs.journal.discard()
     elif error is None and not is_interrupted:
         runs.journal.mark(is_finished=True)
+    runs.journal.note_end()
     if runs.is_resumed:
         _summarize(runs)
 
 
-def _list_unseen(history: History) -> None:
+def _list_unseen(runs: Runs) -> None:
     """Name the files on which reused calls could depend in a way that is not recorded."""
+    history = runs.history
     with LOCK:
-        unread = set(map(_show, history.edited - history.contents.read)).difference(_causes)
+        paths = history.edited - history.contents.read
+        if _program.has_local:
+            paths |= runs.list_unrecorded_changes([root for roots in _program.trackers for root in roots])
+        unread = set(map(_show, paths)).difference(_causes)
         touched = set(map(_show, history.touched - history.edited)) if history.has_valid_command else set()
     for heading, names in (
         ("These files have changed, but no call is known to depend on them:", unread),
@@ -262,7 +268,7 @@ def _list_unseen(history: History) -> None:
 def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
     if _program.reused:
-        _list_unseen(runs.history)
+        _list_unseen(runs)
         names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
         NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
     names = sorted(map(_show, runs.history.list_repeated_appends()))

@@ -1,4 +1,4 @@
-"""The digests of the shared files that calls have read, so that a file with new times can keep their results."""
+"""The digests of the files that calls have read, so that a file with new times can keep their results."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from swarm.dropin.resuming.records import MAX_DIGESTED_BYTES, Digested, Identity
 __all__: list[str] = []
 
 #: Without ``--resume``, digests may take this long, and this share of the run's time.
-_FREE_S: Final = 0.5
-_MAX_TIME_SHARE: Final = 0.03
+FREE_DIGESTS_S: Final = 0.5
+MAX_TIME_SHARE: Final = 0.03
 #: The time is estimated, so that a busy machine does not record less.
 _FILE_S: Final = 50e-6
-_BYTES_PER_S: Final = 300_000_000
+DIGESTED_BYTES_PER_S: Final = 300_000_000
 
 
 class Contents:
@@ -44,7 +44,7 @@ class Contents:
         self._unread: Final[dict[int, list[bytes]]] = collections.defaultdict(list)
         self._waiting: Final[collections.deque[bytes]] = collections.deque()
         self._started_at: Final = time.monotonic()
-        self._left_s = math.inf if is_resumed else _FREE_S
+        self._left_s = math.inf if is_resumed else FREE_DIGESTS_S
 
     def add_path(self, path: bytes) -> None:
         self._unindexed.append(path)
@@ -61,12 +61,12 @@ class Contents:
                     self.read.update(paths)
                     self._waiting.extend(paths)
             files: dict[bytes, Identity] = {}
-            while self._waiting and self._left_s + (time.monotonic() - self._started_at) * _MAX_TIME_SHARE > 0:
+            while self._waiting and self._left_s + (time.monotonic() - self._started_at) * MAX_TIME_SHARE > 0:
                 path = self._waiting.popleft()
                 identity = identify(path, math.inf)
                 self._left_s -= _FILE_S
                 if 0 <= identity.size_bytes <= MAX_DIGESTED_BYTES and _stamp(path, identity) not in self._digests:
-                    self._left_s -= identity.size_bytes / _BYTES_PER_S
+                    self._left_s -= identity.size_bytes / DIGESTED_BYTES_PER_S
                     files |= self._digest(path, identity)
             if files:
                 self._journal.add(Digested(files))
@@ -85,14 +85,24 @@ class Contents:
         return digest == (new.digest or self._digests.get(_stamp(path, new)))
 
     def _digest(self, path: bytes, version: Identity) -> dict[bytes, Identity]:
-        """Digest a version if the disk has it, and return that for the journal."""
-        if not identify(path, math.inf).has_stamp(version):
-            return {}
-        identity = identify(path, 0)
-        if not identify(path, math.inf).has_stamp(version):  # it has changed while it was being read
-            return {}
-        self._digests[_stamp(path, version)] = identity.digest
-        return {path: identity}
+        files = digest_version(path, version)
+        if files:
+            self._digests[_stamp(path, version)] = files[path].digest
+        return files
+
+
+def estimate_digest_s(version: Identity) -> float:
+    return _FILE_S + version.size_bytes / DIGESTED_BYTES_PER_S
+
+
+def digest_version(path: bytes, version: Identity) -> dict[bytes, Identity]:
+    """Digest a version if the disk has it, and return that for the journal."""
+    if not identify(path, math.inf).has_stamp(version):
+        return {}
+    identity = identify(path, 0)
+    if not identify(path, math.inf).has_stamp(version):  # it has changed while it was being read
+        return {}
+    return {path: identity}
 
 
 def _stamp(path: bytes, identity: Identity) -> tuple[bytes, int, int, int]:

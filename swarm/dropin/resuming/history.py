@@ -13,6 +13,7 @@ from __future__ import annotations
 import bisect
 import collections
 import contextlib
+import functools
 import itertools
 import math
 import operator
@@ -46,6 +47,7 @@ from swarm.dropin.resuming.records import (
     is_call,
     is_own_task,
 )
+from swarm.dropin.resuming.unseen import FileKinds
 
 __all__: list[str] = []
 
@@ -55,9 +57,8 @@ _POSITION: Final = operator.attrgetter("position")
 #: The import system tests these files without opening them, so every call depends on them, through the following key.
 _MODULE_SUFFIXES: Final = (b".py", b".pyc", b".so")
 _ANY_CALL: Final = -1
-#: The keys of the calls that have run a command, and a shell script. A script may have failed to open any new file.
+#: The key of the calls that have run a command.
 _COMMAND: Final = build_key(Use.STATUS, UNSEEN.encode())
-_SHELL_SCRIPT: Final = build_key(Use.LISTED, UNSEEN.encode())
 
 
 class Exemptions(NamedTuple):
@@ -65,12 +66,12 @@ class Exemptions(NamedTuple):
 
     Attributes:
         is_local: The task ran on the program's own files, so the following may give other answers.
-        is_local_output: Calls on this machine have written the file, and it is as they left it.
+        is_local_output: See ``LocalTasks.covers``. It also gets whether the file existed at the call's position.
         is_ignored: No call depends on the file.
     """
 
     is_local: bool
-    is_local_output: Callable[[bytes], bool]
+    is_local_output: Callable[[bytes, bool], bool]
     is_ignored: Callable[[bytes], bool]
 
 
@@ -81,7 +82,7 @@ class _Changes:
         self._keys: Final[dict[bytes, list[int]]] = {}
         self._paths: Final[dict[int, set[bytes]]] = collections.defaultdict(set)
 
-    def update(self, path: bytes, uses: Collection[Use], *, is_added: bool = False) -> None:
+    def update(self, path: bytes, uses: Collection[Use], *, is_unexpected: bool = False) -> None:
         for key in self._keys.pop(path, ()):
             self._paths[key].discard(path)
         if not uses:
@@ -89,8 +90,8 @@ class _Changes:
         self._keys[path] = [key for use in uses for key in list_covering_keys(use, path)]
         if Use.READ in uses and path.endswith(_MODULE_SUFFIXES):
             self._keys[path].append(_ANY_CALL)
-        if is_added:
-            self._keys[path].append(_SHELL_SCRIPT)
+        if is_unexpected:
+            self._keys[path].append(_COMMAND)
         for key in self._keys[path]:
             self._paths[key].add(path)
 
@@ -155,6 +156,7 @@ class History:
         for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
             for checksum in record.read_files:
                 self._first_reads.setdefault((get_run(record.position), checksum), record.position)
+        self._uses: Final = [one.uses for one in journal.records if isinstance(one, Delivered) and one.uses]
         #: The changes that did not count because no call was known to have read the file, with the same keys.
         self._unread: Final[dict[tuple[int, int], Event]] = {}
         #: Those of them whose files have turned out to be inputs, by the run.
@@ -307,17 +309,37 @@ class History:
         if (certain or doubtful) and exemptions.is_ignored(path):
             differs = False
             certain = doubtful = set()
-        elif certain and exemptions.is_local_output(path):
+        elif certain and exemptions.is_local_output(path, self._has_existed(path, comparison.position)):
             differs = False
             certain = set()
         if differs:
             comparison.differing.add(path)
         else:
             comparison.differing.discard(path)
-        is_added = {Use.LISTED, Use.WRITTEN} <= certain and events[-1].identity != ABSENT
-        comparison.certain.update(path, certain, is_added=is_added)
+        is_unexpected = Use.WRITTEN in certain and self._is_unexpected(events, comparison.position)
+        comparison.certain.update(path, certain, is_unexpected=is_unexpected)
         comparison.doubtful.update(path, doubtful)
         self._note_for_notices(path, events, certain)
+
+    def _has_existed(self, path: bytes, position: int) -> bool:
+        events = self._by_path.get(path, [])
+        count = bisect.bisect_left(events, position, key=_POSITION)
+        return count > 0 and events[count - 1].identity != ABSENT
+
+    def _is_unexpected(self, events: Sequence[Event], position: int) -> bool:
+        """Return whether a path is new since a position, and is neither a call's output nor of a known kind."""
+        last = events[-1]
+        if last.identity == ABSENT or is_call(last.author) or self._has_existed(last.path, position):
+            return False
+        parent = os.path.dirname(last.path)
+        if parent in self._by_path and not self._has_existed(parent, position):  # the directory counts instead
+            return False
+        return last.path not in self._file_kinds
+
+    @functools.cached_property
+    def _file_kinds(self) -> FileKinds:
+        own_keys = {key for uses in self._uses for call in uses.calls for key in call.own}
+        return FileKinds({event.path for event in self._earlier}, own_keys)
 
     def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
         if certain == {Use.STATUS} and not is_call(events[-1].author):

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import hashlib
 import os
+import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -36,12 +37,14 @@ class Journal:
 
     Attributes:
         records: Those of the earlier runs.
+        written_ns: The time of their last record, or of their exit.
         ended_ns: The time until which they may have written files.
         follows_unfinished: The previous run of this command did not finish, and is not being resumed.
     """
 
     def __init__(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
         self.records: list[Record] = []
+        self.written_ns = 0
         self.ended_ns = 0
         self.follows_unfinished = False
         self.path: Path | None = None
@@ -71,6 +74,14 @@ class Journal:
                 else:
                     self.path.with_suffix(_UNFINISHED).touch()
 
+    def note_end(self) -> None:
+        """Set the journal's time, so that the program's own outputs do not seem to be later changes."""
+        with contextlib.suppress(AttributeError, OSError, ValueError):  # the program may close or replace the stream
+            sys.stdout.flush()
+        if self.path is not None:
+            with contextlib.suppress(OSError):
+                os.utime(self._descriptor)
+
     def discard(self) -> None:
         if self.path is not None:
             _delete(self.path)
@@ -88,7 +99,8 @@ class Journal:
                 previous.with_suffix(_UNFINISHED).rename(path.with_suffix(_UNFINISHED))
                 previous = previous.rename(path)
             path = previous
-            self.ended_ns = path.stat().st_mtime_ns + _LAST_WRITE_NS
+            self.written_ns = path.stat().st_mtime_ns
+            self.ended_ns = self.written_ns + _LAST_WRITE_NS
             with path.open("r+b") as file:
                 self._read(file)
                 file.truncate(file.tell())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import math
 import os
 import sys
@@ -14,6 +15,7 @@ from typing import Final
 import attrs
 
 from swarm.content.file_archive import digest_tail
+from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
@@ -71,10 +73,11 @@ class LocalTasks:
         appended: A file to which each has appended, if there is one.
     """
 
-    def __init__(self, records: Iterable[Record], ended_ns: int) -> None:
+    def __init__(self, records: Iterable[Record], ended_ns: int, contents: Contents) -> None:
         self.outputs: Final[dict[bytes, _Output]] = {}
         self.appended: Final[dict[TaskKey, bytes]] = {}
         self._ended_ns: Final = ended_ns
+        self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
         #: Each finished task's record, its run, and the number of its job's observations until then.
         self._tasks: Final[dict[TaskKey, tuple[Witnessed, int, int]]] = {}
@@ -101,12 +104,22 @@ class LocalTasks:
                     size_bytes = os.path.getsize(path)
                     self.outputs[path].start = (size_bytes, digest_tail(os.fsdecode(path), size_bytes))
 
-    def covers(self, task: TaskKey, path: bytes, run: int) -> bool:
+    def covers(self, task: TaskKey, path: bytes, run: int, *, has_existed: bool) -> bool:
         """Return whether a changed shared file leaves a task of some run valid, because local calls have written it.
 
-        A local task's own record says whether it has read the file. A worker's task may have read any file.
+        The task may have read it without a record, so it must be as they left it. That does not apply to the new files
+        of a local task and its neighbours.
         """
-        return path in self.outputs and (task in self._tasks or self._is_intact(path, run))
+        if path not in self.outputs:
+            return False
+        if task in self._tasks and (not has_existed or self._has_grown(path, run)):
+            return True
+        return self._is_intact(path, run)
+
+    def list_paths(self) -> set[bytes]:
+        """Return the paths that the tasks are known to have read or written."""
+        own = (one for record, _, _ in self._tasks.values() for read in record.own.values() for one in read)
+        return {one.name for one in itertools.chain(own, *self._read.values())}.union(self.outputs)
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
@@ -201,15 +214,18 @@ class LocalTasks:
         return False
 
     def _holds(self, observation: Observation, run: int) -> bool:
-        if any(observation.identity.matches(observe(observation.kind, observation.name, ns)) for ns in (math.inf, 0)):
+        kind, name, identity = observation.kind, observation.name, observation.identity
+        present = observe(kind, name, math.inf)
+        if identity.matches(present) or (identity.digest and identity.matches(observe(kind, name, 0))):
             return True
-        path = os.path.realpath(observation.name)
-        if observation.kind != "file" or (output := self.outputs.get(path)) is None:
+        if kind == "file" and self._contents.are_equal(name, identity, present):
+            return True
+        if kind not in ("file", "status") or (output := self.outputs.get(os.path.realpath(name))) is None:
             return False
         # A later call may have replaced the version that was read. That does not excuse it if its author runs again.
         if output.outdated_run >= run or (output.changed_run > run and self._outdated_run >= run):
             return False
-        return self._is_intact(path, run)
+        return self._is_intact(os.path.realpath(name), run)
 
     def _is_intact(self, path: bytes, run: int) -> bool:
         output = self.outputs[path]

@@ -88,7 +88,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Observation(msgspec.Struct, frozen=True, array_like=True):
-    """Something that a local call has read. ``kind`` is ``file``, ``directory`` or ``variable``."""
+    """Something that a local call has read: a ``file``, its ``status``, a ``directory`` or a ``variable``."""
 
     kind: str
     name: bytes
@@ -238,7 +238,7 @@ def read_records(file: BinaryIO) -> Iterator[Record]:
 def identify(path: bytes, digest_from_ns: float) -> Identity:
     """Return a path's identity. It has a digest if the file has changed since a given time."""
     try:
-        status = posix.stat(path)  # a witness wraps os.stat
+        status = posix.stat(path)  # a recorder wraps os.stat
     except (OSError, ValueError):
         return ABSENT
     if not stat.S_ISREG(status.st_mode):
@@ -252,7 +252,7 @@ def identify(path: bytes, digest_from_ns: float) -> Identity:
 
 def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
     """Return the present identity of what an observation names."""
-    if kind == "file":
+    if kind in ("file", "status"):
         return identify(name, digest_from_ns)
     try:
         value = os.environb[name] if kind == "variable" else b"/".join(sorted(os.listdir(name)))

@@ -10,11 +10,12 @@ import os
 import random
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
 
+from swarm.content.layout import find_root
 from swarm.dropin.resuming.history import History
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.local_tasks import LocalTasks
@@ -33,6 +34,7 @@ from swarm.dropin.resuming.records import (
     Witnessed,
     is_own_task,
 )
+from swarm.dropin.resuming.unseen import iter_changed
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
@@ -103,7 +105,8 @@ class Runs:
         self.hash_seed: Final = self._choose_hash_seed()
         self.journal.add(Started(self.hash_seed, packages, self.is_own))
         self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
-        self.local_tasks: Final = LocalTasks(self.journal.records, min(self.journal.ended_ns, STARTED_NS))
+        ended_ns = min(self.journal.ended_ns, STARTED_NS)
+        self.local_tasks: Final = LocalTasks(self.journal.records, ended_ns, self.history.contents)
         self.journal.records = []
 
     @property
@@ -127,6 +130,13 @@ class Runs:
             for earlier in self._definitions.get(definition.function, ())
         ]
         return next(iter(min(differences, key=len, default=())), None)
+
+    def list_unrecorded_changes(self, shared: Sequence[str]) -> set[bytes]:
+        """Return the files in the working directory that were changed between the runs, and that nothing compares."""
+        paths = set(iter_changed(os.fsencode(_DIRECTORY), self.journal.written_ns, STARTED_NS))
+        if paths:
+            paths -= self.local_tasks.list_paths()
+        return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
 
     def _load(self, packages: Mapping[str, str]) -> None:
         calls: dict[tuple[int, bytes], EarlierCall] = {}

@@ -11,8 +11,10 @@ from swarm.content.file_uses import UNSEEN, CallUses, TaskUses, Use, build_key
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.resuming.history import Exemptions, History
+from swarm.dropin.resuming.records import Delivered
+from tests.package_index import write_files
 
-NOTHING = Exemptions(False, lambda _: False, lambda _: False)
+NOTHING = Exemptions(False, lambda *_: False, lambda _: False)
 
 
 class Runs:
@@ -20,12 +22,12 @@ class Runs:
 
     def __init__(self, directory):
         self.directory = directory
-        self._journal = SimpleNamespace(records=[], ended_ns=0)
-        self._journal.add = self._journal.records.append
+        self.journal = SimpleNamespace(records=[], ended_ns=0)
+        self.journal.add = self.journal.records.append
         self._count = 0
 
     def start(self):
-        self.history = History(self._journal, self._count, time.time_ns() + 10**12)
+        self.history = History(self.journal, self._count, time.time_ns() + 10**12)
         self._count += 1
         return self.submit()
 
@@ -82,8 +84,8 @@ def test_a_module_counts_for_every_call(runs):
     assert runs.has_changed(position, Use.READ, "other")
 
 
-def test_a_shell_script_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
-    keys = [build_key(Use.LISTED, UNSEEN.encode())]
+def test_a_command_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
+    keys = [build_key(Use.STATUS, UNSEEN.encode())]
     position = runs.start()
     runs.deliver(0, "output", "new")
     runs.history.note_write(str(runs.directory / "report"))
@@ -95,6 +97,20 @@ def test_a_shell_script_depends_on_added_files_but_not_on_the_outputs_of_its_run
     (runs.directory / "override").touch()
     runs.start()
     assert runs.history.find_change(position, keys, NOTHING) == bytes(runs.directory / "override")
+
+
+@pytest.mark.parametrize(
+    ("name", "counts"),
+    [("2.csv", False), ("s2/reads.fq", False), ("s1/reads.fq.fai", True), ("1.csv.idx", True), ("other/3.csv", True)],
+)
+def test_a_command_depends_on_a_new_file_unless_that_is_a_further_input(runs, name, counts):
+    write_files(runs.directory, dict.fromkeys(("1.csv", "s1/reads.fq", "other/notes"), ""))
+    position = runs.start()
+    own = runs.build_keys(Use.READ, "1.csv") + runs.build_keys(Use.READ, "s1/reads.fq")
+    runs.journal.add(Delivered(("job", 0), uses=TaskUses((), (CallUses(own, ()),))))
+    write_files(runs.directory, {name: ""})
+    runs.start()
+    assert (runs.history.find_change(position, [build_key(Use.STATUS, UNSEEN.encode())], NOTHING) is not None) == counts
 
 
 def test_a_read_counts_if_the_program_has_replaced_the_file(runs):

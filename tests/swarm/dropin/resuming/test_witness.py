@@ -1,20 +1,23 @@
 """What a witness records. It changes its process for good, so each test starts one."""
 
+import functools
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
+from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.local_tasks import LocalTasks
-from swarm.dropin.resuming.records import Opened, Witnessed, read_records
+from swarm.dropin.resuming.records import Opened, Started, Witnessed, read_records
 
 PROGRAM = """
-import bz2, functools, io, os, pathlib, pickle, shutil, subprocess, sys, tempfile, tokenize, traceback
+import bz2, functools, io, os, pathlib, pickle, shutil, subprocess, sys, tempfile, time, tokenize, traceback
 from os import stat
 from swarm.dropin.guest.witness import Witness
 {before}
-witness = Witness(os.path.abspath(b"journal"), 0, {is_resumed})
+witness = Witness(os.path.abspath(b"journal"), time.time_ns(), {is_resumed})
 """
 TASK = """
 with witness.watch_task(("job", {number})), witness.watch_call(0, ()):
@@ -39,6 +42,10 @@ def record(tmp_path):
     return run
 
 
+def load(records):
+    return LocalTasks(records, 0, Contents(SimpleNamespace(records=records, add=id), is_resumed=True))
+
+
 def list_read(task, directory):
     return [(one.kind, os.fsdecode(one.name).removeprefix(f"{directory}/")) for one in task.read]
 
@@ -53,8 +60,14 @@ def list_read(task, directory):
         ("pathlib.Path('data').read_text()", "file", "data"),
         ("bz2.open('data')", "file", "data"),
         ("tokenize.open('data')", "file", "data"),
-        ("stat('data')", "file", "data"),
-        ("os.lstat('data')", "file", "data"),
+        ("stat('data')", "status", "data"),
+        ("os.lstat('data')", "status", "data"),
+        ("os.fstat(os.open('data', 0)).st_mtime", "status", "data"),
+        ("os.system('tar cf /dev/null data')", "status", "data"),
+        ("import glob; glob.glob('missing')", "file", "missing"),
+        ("os.system('test -f missing.txt')", "file", "missing.txt"),
+        ("os.fsencode('missing.h5')", "file", "missing.h5"),
+        ("os.path.expanduser('folder/data')", "file", "folder/data"),
         ("os.access('missing', os.F_OK)", "file", "missing"),
         ("os.path.exists('missing')", "file", "missing"),
         ("open('data'); os.chdir('folder'); open('data')", "file", "folder/data"),
@@ -64,7 +77,7 @@ def list_read(task, directory):
         ("subprocess.run(['cat', 'data'], cwd='folder')", "file", "folder/data"),
         ("os.listdir('folder')", "directory", "folder"),
         ("list(os.walk('folder'))", "directory", "folder"),
-        ("list(os.walk('folder')); list(os.scandir('folder'))", "file", "folder/data"),
+        ("list(os.walk('folder')); list(os.scandir('folder'))", "status", "folder/data"),
         ("pickle.loads(b'cposix\\nlistdir\\n.')('folder')", "directory", "folder"),
         ("os.getenv('COLOUR')", "variable", "COLOUR"),
     ],
@@ -97,8 +110,8 @@ def test_functions_that_the_program_already_holds_are_observed(record, tmp_path,
         ("open('data', 'a')", {"data": True}),
         ("io.FileIO('data', 'a')", {"data": True}),
         ("os.open('data', os.O_WRONLY | os.O_APPEND)", {"data": True}),
-        ("os.symlink('data', 'link'); open('link', 'w')", {"data": False}),
-        ("os.symlink('folder', 'link'); open('link/new', 'x')", {"folder/new": False}),
+        ("os.symlink('data', 'link'); open('link', 'w')", {"link": False, "data": False}),
+        ("os.symlink('folder', 'link'); open('link/new', 'x')", {"link": False, "folder/new": False}),
         ("os.mkdir('new')", {"new": False}),
         ("os.remove('data')", {"data": False}),
         ("pathlib.Path('data').unlink()", {"data": False}),
@@ -106,12 +119,16 @@ def test_functions_that_the_program_already_holds_are_observed(record, tmp_path,
         ("os.replace('data', 'new')", {"data": False, "new": False}),
         ("shutil.copyfile('data', 'new')", {"new": False}),
         ("import sqlite3; sqlite3.connect('new')", {"new": False}),
+        ("os.truncate('data', 0)", {"data": False}),
+        ("os.remove(path='data')", {"data": False}),
+        ("os.system('touch new.txt')", {"new.txt": False}),
         ("os.system('echo > new')", {"new": False}),
         ("subprocess.run('echo >> new', shell=True)", {"new": True}),
     ],
 )
 def test_writes_are_recorded(record, tmp_path, call, written):
-    *opened, task = record(call)
+    *others, task = record(call)
+    opened = [one for one in others if isinstance(one, Opened)]
     expected = {bytes(tmp_path / name): is_appended for name, is_appended in written.items()}
     assert {one.path: one.is_appended for one in opened} == expected
     assert task.written.keys() == expected.keys()
@@ -131,11 +148,58 @@ with witness.watch_task(("job", 1)):
         with witness.watch_call(index, (len, name)):
             open(name), open("folder/data")
 """
-    tasks = LocalTasks(record(calls), 0)
+    tasks = load(record(calls))
     for name, expected in {"data": [True, False, True], "folder/data": [True, True, True]}.items():
         (tmp_path / name).write_text("new")
-        tasks.begin_submission(starts_map=True)
-        assert [bool(tasks.find_change(("job", 1), index, lambda _: False)) for index in range(3)] == expected
+        assert find_changes(tasks, 1, 3) == expected
+
+
+def find_changes(tasks, task, count):
+    tasks.begin_submission(starts_map=True)
+    return [bool(tasks.find_change(("job", task), index, lambda _: False)) for index in range(count)]
+
+
+def test_a_call_that_empties_its_arguments_has_still_named_its_input(record, tmp_path):
+    calls = """
+    pass
+with witness.watch_task(("job", 1)):
+    for index, names in enumerate([["1"], ["2"], ["1", "3"]]):
+        with witness.watch_call(index, (len, names)):
+            os.path.exists(f"{names[-1]}.csv")
+            del names[:-1]
+"""
+    tasks = load(record(calls))
+    (tmp_path / "1.csv").touch()
+    assert find_changes(tasks, 1, 3) == [True, False, True]
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_touch_counts_only_for_a_call_that_has_used_the_times(record, tmp_path, is_resumed):
+    tasks = load(record("open('data')", "os.system('cat data')", "os.path.getmtime('data')", is_resumed=is_resumed))
+    os.utime(tmp_path / "data", (1, 1))
+    assert [find_changes(tasks, task, 1) for task in range(3)] == [[False], [False], [True]]
+    (tmp_path / "data").chmod(0o700)
+    assert find_changes(tasks, 0, 1) == [True]
+
+
+def test_a_path_in_an_attribute_of_an_argument_is_an_input(record, tmp_path):
+    call = """
+    pass
+import types
+with witness.watch_task(("job", 1)), witness.watch_call(0, (len, types.SimpleNamespace(path="data"))):
+    pass
+"""
+    tasks = load(record(call))
+    (tmp_path / "data").write_text("new")
+    assert find_changes(tasks, 1, 1) == [True]
+
+
+def test_a_local_task_depends_on_the_outputs_that_it_may_have_read(record, tmp_path):
+    tasks = load([Started(0, {}), *record("open('new', 'w')", "pass")])
+    covers = functools.partial(tasks.covers, ("job", 1), bytes(tmp_path / "new"), 1)
+    assert covers(has_existed=True)
+    (tmp_path / "new").write_text("other")
+    assert [covers(has_existed=False), covers(has_existed=True)] == [True, False]
 
 
 def test_a_temporary_directory_is_not_an_input(record):
@@ -162,11 +226,11 @@ def test_a_call_may_close_the_journal(record, tmp_path):
 def test_recording_stops_when_it_takes_too_long(record, tmp_path):
     later = "open('log', 'a'); open('new', 'w'); print(1); assert type(os.stat) is type(stat) is type(len)"
     records = record("pass", SLOW, later, is_resumed=False)
-    tasks = LocalTasks(records, 0)
+    tasks = load(records)
     assert [tasks.is_complete(("job", number)) for number in range(3)] == [True, False, False]
     assert "use --resume from the first run" in tasks.explain_gap(("job", 2))
     assert [one for one in records if isinstance(one, Opened)] == [Opened(("job", 2), bytes(tmp_path / "log"), True)]
 
 
 def test_a_resumed_run_records_everything(record):
-    assert LocalTasks(record(SLOW.replace("200_000", "30_000")), 0).is_complete(("job", 0))
+    assert load(record(SLOW.replace("200_000", "30_000"))).is_complete(("job", 0))

@@ -15,14 +15,14 @@ from tests.package_index import write_files
 PROGRAM = """
 import glob, importlib.metadata, io, os, msgspec, pathlib, sqlite3, sys
 from swarm.content.layout import Layout
-from swarm.functions.file_recorder import FileRecorder
+from swarm.functions.sandbox_recorder import SandboxRecorder
 from swarm.functions.inputs import read_arguments
 from swarm.functions.observer import Observer
 from types import SimpleNamespace
 
 top = os.getcwd()
 layout = Layout(directory=top, home=top, shared=(f"{top}/data", f"{top}/single"))
-recorder = FileRecorder(layout)
+recorder = SandboxRecorder(layout)
 recorder.install()
 view = SimpleNamespace(layout=layout, recorder=recorder, prefix="", is_importing=False, has_directory=lambda _: False)
 Observer(pathlib.Path(top, "bundle/code"), view).install()
@@ -68,6 +68,7 @@ def test_each_way_to_use_a_file_is_recorded(record, tmp_path):
         ("glob.glob('data/unmatched')", Use.READ, "data/unmatched"),
         ("glob.glob('data/unlisted/*')", Use.LISTED, "data/unlisted/new"),
         ("os.system('cat data/named 2> /dev/null')", Use.READ, "data/named"),
+        ("os.fsencode('data/converted.h5')", Use.READ, "data/converted.h5"),
         ("sqlite3.connect('file:data/base?mode=rwc', uri=True)", Use.READ, "data/base"),
         ("pathlib.Path('data/b').exists()", Use.READ, "data/b"),
         ("os.path.getmtime('data/b')", Use.STATUS, "data/b"),
@@ -91,12 +92,10 @@ def test_only_a_listing_outside_python_reads_the_members(record, tmp_path):
     assert [depends(uses, index, Use.READ, tmp_path / "data/sub/c") for index in (0, 1)] == [False, True]
 
 
-@pytest.mark.parametrize("script", ["os.system('sh tool.sh')", "os.system('sh data/tool.*')"])
-def test_commands_and_shell_scripts_are_recorded(record, tmp_path, script):
-    write_files(tmp_path, {"tool.sh": "", "data/tool.sh": ""})
-    uses = record("pass", "os.system('true')", script, "pass")
-    for use, expected in ((Use.STATUS, [False, True, True, True]), (Use.LISTED, [False, False, True, True])):
-        assert [build_key(use, UNSEEN.encode()) in uses.list_keys(index) for index in range(4)] == expected
+def test_commands_and_their_use_of_times_are_recorded(record, tmp_path):
+    uses = record("pass", "os.system('cat data/a')", "os.system('tar cf /dev/null single data/b')")
+    assert [build_key(Use.STATUS, UNSEEN.encode()) in uses.list_keys(index) for index in (0, 1)] == [False, True]
+    assert [depends(uses, 2, Use.STATUS, tmp_path / name) for name in ("data/a", "data/b")] == [False, True]
 
 
 def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):

@@ -1,0 +1,289 @@
+"""The record of the files and variables that calls use on the program's own files.
+
+Only what goes through Python is seen, and the files that a call names to a C library or a subprocess.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.util
+import math
+import os
+import posix  # the functions of os are wrapped
+import stat
+from collections.abc import Callable, Sequence
+from threading import get_ident
+from time import monotonic
+from types import FrameType
+from typing import Any, Final
+
+from swarm.content.file_uses import MEMBERS, UNSEEN, Use
+from swarm.content.layout import find_root
+from swarm.dropin.files.arguments import iter_paths
+from swarm.dropin.guest.bindings import is_library
+from swarm.dropin.guest.budget import EVENT_S, Budget
+from swarm.dropin.guest.hooks import Hooks
+from swarm.dropin.guest.observations import Observations
+from swarm.dropin.resuming.records import ABSENT, NOT_A_FILE, Identity, Opened, Record, TaskKey, identify
+from swarm.functions.file_events import READING, Operation
+from swarm.functions.file_recorder import PATH, FileRecorder
+from swarm.functions.wrappers import find_caller, get_package, iter_frames, watch_method
+
+__all__: list[str] = []
+
+#: The index of calls that are never reused. What they read still counts for later ones.
+UNRECORDED: Final = -1
+_VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
+#: These modules call the pool's function, which may itself be one that is wrapped.
+_RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
+#: After these, a file must be as the calls have left it, so the same call's reads add nothing.
+_OVERWRITING: Final = frozenset(
+    {Operation.CREATE, Operation.MOVE, Operation.REPLACE, Operation.TRUNCATE, Operation.WRITE}
+)
+
+
+class LocalRecorder(FileRecorder):
+    """The recorder of this process.
+
+    Args:
+        budget: Once it is spent, only appends are noted.
+        started_ns: The start of the run.
+        save: Adds a record to the journal.
+
+    Attributes:
+        has_appended: A call has opened a file for appending.
+    """
+
+    def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
+        super().__init__()
+        self.has_appended = False
+        self.observations: Final = Observations(budget, started_ns, save)
+        self._budget: Final = budget
+        self._started_ns: Final = started_ns
+        self._save: Final = save
+        self._task: TaskKey | None = None
+        self._index: int | None = None
+        #: The threads that are doing this recorder's own work.
+        self._busy: Final[set[int]] = set()
+        #: The events that have been examined. Their repetitions are skipped.
+        self._noted: Final[set[object]] = set()
+        self._real_directories: Final[dict[str, str]] = {}
+        #: The files that have been written since the last record, and the task that has announced each.
+        self._written: dict[bytes, TaskKey | None] = {}
+        #: The current call's files, and the directories that it has made for itself.
+        self._overwritten: Final[set[str]] = set()
+        self._temporary: Final[list[str]] = []
+        #: The paths that it has named, as they were then. A missing argument, which may be no path, has None.
+        self._named: dict[str, Identity | None] = {}
+
+    def install(self, *, is_remote: bool) -> None:
+        hooks = Hooks(self, _is_program)
+        hooks.install(is_remote=is_remote)
+        variables = type(os.environ)
+        restore = functools.partial(setattr, variables, "__getitem__", variables.__getitem__)
+        self._budget.on_spent.extend((hooks.remove, restore))
+        watch_method(variables, "__getitem__", self._on_variable)
+
+    def start_task(self, task: TaskKey) -> None:
+        self._task = task
+        self._forget_events()
+
+    def end_task(self) -> dict[bytes, Identity]:
+        """Return the files that the task has written."""
+        self._task = None
+        written = self._written
+        self._written = {}
+        self.observations.digest_inputs()
+        return {path: identify(path, math.inf) for path in list(written)}
+
+    def start_call(self, index: int, call: Sequence[object]) -> None:
+        if not self._budget.is_spent:
+            started_at = monotonic()
+            if self._task is None:
+                self._forget_events()
+            self.observations.start_call(call)
+            for text in iter_paths(call):
+                self._note_argument(text)
+            now = monotonic()
+            self._budget.spend(now - started_at)
+            self._budget.start_call(now)
+        self._index = index
+
+    def end_call(self) -> None:
+        index = self._index
+        self._index = None
+        if index is None or self._budget.is_spent:
+            return
+        ended_at = monotonic()
+        self._budget.end_call(ended_at)
+        if self._named:
+            self._examine_named()
+        self.uses_times = False
+        has_inputs = self._task is not None and self.observations.end_call(index)
+        if has_inputs or self._overwritten or self._temporary:  # the next call must see the same events
+            self._overwritten.clear()
+            self._temporary.clear()
+            self._noted.clear()
+        self._budget.spend(monotonic() - ended_at)
+
+    def note_event(self, event: str, args: tuple[Any, ...]) -> None:
+        if event != "open":
+            if event == "os.chdir":
+                self._forget_events()
+            if not self._budget.is_spent:
+                self._observe(super().note_event, event, args)
+        elif not isinstance(args[0], int) and (args[2] & os.O_APPEND or not self._budget.is_spent):
+            args = (os.fspath(args[0]), None, args[2])
+            if args in self._noted:
+                self._budget.spend(EVENT_S)
+            else:
+                self._observe(self._note_open, args)
+
+    def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
+        if self._index is None or (thread := get_ident()) in self._busy:
+            return
+        started_at = monotonic()
+        self._busy.add(thread)
+        try:
+            if not _is_internal(next(iter_frames())):
+                method(*args, **options)
+        finally:
+            self._busy.discard(thread)
+            self._budget.spend(monotonic() - started_at + EVENT_S)
+
+    def _note_open(self, args: tuple[Any, ...]) -> None:
+        misses = self.observations.misses
+        super().note_event("open", args)
+        if self.observations.misses == misses:  # a missing file may appear, and be gone again before the next run
+            self._noted.add(args)
+
+    def _on_variable(self, _variables: object, key: str | bytes) -> None:
+        if key in self._noted:
+            self._budget.spend(EVENT_S)
+        elif isinstance(key, str):  # observe() uses bytes
+            self._observe(self._note_variable, key)
+
+    def _note_variable(self, name: str) -> None:
+        if (caller := find_caller()) is not None and _is_program(caller):
+            self.observations.add("variable", name, is_lasting=True)
+            self._noted.add(name)
+
+    def _forget_events(self) -> None:
+        self._noted.clear()
+        self._real_directories.clear()
+
+    def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
+        path = os.path.abspath(file)
+        if not _matters(path) or find_root(path, self._temporary):
+            return None
+        # Libraries look for their settings and caches in hidden directories.
+        if not is_opened and "/." in path.removeprefix(self.observations.directory) and not _is_called_by_program():
+            return None
+        return path
+
+    def _add_operation(self, operation: Operation, path: str) -> None:
+        if operation in READING or operation is Operation.REMOVE_TREE:
+            return
+        caller = next(iter_frames())
+        if "importlib" in get_package(caller):  # it writes bytecode
+            return
+        if caller.f_code.co_name == "mkdtemp":
+            self._temporary.append(path)
+        if operation in _OVERWRITING:
+            self._overwritten.add(path)
+        self._add_redirection(operation, path)
+
+    def _add_redirection(self, operation: Operation, path: str) -> None:
+        is_appended = operation is Operation.APPEND
+        if is_appended or not (self._budget.is_spent or (self._task is None and self._index == UNRECORDED)):
+            self._add_output(path, is_appended=is_appended)
+
+    def _add_use(self, use: Use, path: str) -> None:
+        if use is Use.WRITTEN or path == UNSEEN or path in self._overwritten or self._budget.is_spent:
+            return
+        directory = path.removesuffix(MEMBERS)
+        if use is Use.LISTED:
+            self._add_observation("directory", directory or "/")
+        elif directory != path:
+            for name in posix.listdir(directory or "/"):
+                self._add_observation("status", f"{directory}/{name}")
+        elif path.endswith(".pyc") and "/__pycache__/" in path:
+            self._add_observation("file", importlib.util.source_from_cache(path))
+        else:
+            self._add_observation("status" if use is Use.STATUS else "file", path)
+
+    def _add_named(self, path: str) -> None:
+        if not self._budget.is_spent and self._named.get(path) is None:
+            self._named[path] = identify(os.fsencode(path), math.inf)
+
+    def _note_argument(self, text: str) -> None:
+        exists = posix.access(text, os.F_OK)
+        if exists or PATH.search(text):
+            with contextlib.suppress(OSError):  # the working directory is gone
+                if _matters(path := os.path.abspath(text)):
+                    self._named[path] = identify(os.fsencode(path), math.inf) if exists else None
+
+    def _examine_named(self) -> None:
+        """Count each named path as an input or as an output."""
+        named = self._named
+        self._named = {}
+        for path, before in named.items():
+            after = identify(os.fsencode(path), math.inf)
+            if after == NOT_A_FILE or (before is None and after == ABSENT) or path in self._overwritten:
+                continue
+            # A file that is older than the run, or that Python has read, may have been changed by the user instead.
+            is_new = before in (None, ABSENT) or (before and before.changed_ns >= self._started_ns)
+            if after != before and is_new and not self.observations.has_read(path):
+                self._add_output(path, is_appended=False)
+            else:
+                self._add_observation("status" if self.uses_times else "file", path)
+
+    def _add_observation(self, kind: str, path: str) -> None:
+        self.observations.add(kind, path, is_lasting=self._task is None)
+
+    def _add_output(self, file: str, *, is_appended: bool) -> None:
+        real = self._resolve(file)
+        path = os.fsencode(real)
+        if self._written.get(path, ()) != self._task and "__pycache__" not in real and _matters(real):
+            self._written[path] = self._task
+            self.has_appended |= is_appended
+            if self._task is not None:
+                self._save(Opened(self._task, path, is_appended))
+
+    def _resolve(self, path: str) -> str:
+        """Return the same as ``os.path.realpath``, but examine each directory only once."""
+        directory, _, name = path.rpartition("/")
+        if not name or _is_link(path):
+            return os.path.realpath(path)
+        real = self._real_directories.get(directory)
+        if real is None:
+            real = self._real_directories[directory] = os.path.realpath(f"{directory}/").rstrip("/")
+        return f"{real}/{name}"
+
+
+def _is_internal(frame: FrameType) -> bool:
+    module = str(frame.f_globals.get("__name__"))
+    return module.startswith("swarm.") and module not in _RUNNERS
+
+
+def _is_program(frame: FrameType) -> bool:
+    if get_package(frame) == "swarm":
+        return not _is_internal(frame)
+    return _matters(frame.f_code.co_filename)
+
+
+def _is_called_by_program() -> bool:
+    caller = find_caller()
+    return caller is not None and _is_program(caller)
+
+
+def _is_link(path: str) -> bool:
+    try:
+        return stat.S_ISLNK(posix.stat(path, follow_symlinks=False).st_mode)
+    except OSError:
+        return False
+
+
+def _matters(path: str) -> bool:
+    return not path.startswith(_VOLATILE) and not is_library(path)

@@ -1,0 +1,367 @@
+"""The record of the shared files that each call in a sandbox uses.
+
+An audit hook sees what Python opens, and inotify sees what anything else opens. A process that may have missed
+something reports no uses, so its calls depend on all shared files.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import enum
+import itertools
+import os
+import sys
+import zlib
+from collections.abc import Callable, Collection, Iterable, Iterator
+from threading import RLock, get_ident
+from typing import Any, Final
+
+from swarm.content.environment import MAX_OBSERVATIONS
+from swarm.content.file_archive import Action, Stored
+from swarm.content.file_uses import MAX_KEYS, MAX_PATHS, MEMBERS, CallUses, TaskUses, Use, build_key
+from swarm.content.layout import Layout, find_root
+from swarm.functions.file_events import FILE_EVENTS, WRITING_FLAGS, Operation
+from swarm.functions.file_recorder import LISTINGS, PATH, UNAUDITED, FileRecorder, find_functions
+from swarm.functions.inotify import MAX_WATCHES, WATCHES_VARIABLE, OpenWatcher
+from swarm.functions.inputs import Arguments, Inputs
+from swarm.functions.wrappers import replace_everywhere
+
+__all__: list[str] = []
+
+#: The events are read once Python has opened this many further files, so that their queue does not overflow.
+_BATCH: Final = 2 * MAX_PATHS
+
+_Uses = dict[Use, set[str]]
+_FindOriginal = Callable[[str], Stored | None]
+
+
+class Access(enum.Flag):
+    """The ways in which Python has opened a file during a call."""
+
+    UNKNOWN = 0
+    READ = enum.auto()
+    WRITE = enum.auto()
+    APPEND = enum.auto()
+    DATABASE = enum.auto()
+
+
+_ACCESSES: Final = {
+    Operation.READ: Access.READ,
+    Operation.WRITE: Access.WRITE,
+    Operation.REPLACE: Access.WRITE,
+    Operation.REMOVE: Access.WRITE,
+    Operation.CREATE: Access.READ | Access.WRITE,
+    Operation.TRUNCATE: Access.READ | Access.WRITE,
+    Operation.APPEND: Access.APPEND,
+    Operation.CONNECT: Access.DATABASE,
+}
+
+
+class SandboxRecorder(FileRecorder):
+    """The recorder of this process.
+
+    Args:
+        layout: The paths, as this process has them.
+        prefix: See ``View``. With one, a C library could reach the host's own files, so the record is never complete.
+    """
+
+    max_arguments = 100  # inotify sees the files of the others, unless those are missing
+
+    def __init__(self, layout: Layout, prefix: str = "") -> None:
+        super().__init__()
+        self._layout: Final = layout
+        self._prefix: Final = prefix
+        self._is_complete = bool(layout.shared) and not prefix
+        self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
+        self._watcher: OpenWatcher | None = None
+        self._watcher_lock: Final = RLock()
+        #: The thread that is doing the view's own work.
+        self._paused: int | None = None
+        #: The paths with which Python has opened files to read them, and databases. They are examined later, together.
+        self._unresolved: Final[dict[Access, set[str]]] = {Access.READ: set(), Access.DATABASE: set()}
+        #: The names of the files that this call has opened in each way, by their directories.
+        self._accesses: dict[Access, dict[str, set[str]]] = _create_accesses()
+        #: The same for the databases of earlier calls, which may still be open.
+        self._databases: Final[dict[str, set[str]]] = collections.defaultdict(set)
+        #: What has happened since the last call ended. Of the files in ``_opened``, only inotify has told.
+        self._uses: _Uses = collections.defaultdict(set)
+        self._opened: Final[set[str]] = set()
+        self._named: set[str] = set()
+        #: The number of times that Python has listed each directory.
+        self._listings: collections.Counter[str] = collections.Counter()
+        self._inputs: Final[Inputs[tuple[Use, str]]] = Inputs()
+        self._lasting: Final[_Uses] = collections.defaultdict(set)
+        self._common: tuple[int, ...] = ()
+        self._calls: list[CallUses] = []
+        self._room = 0
+        #: The first paths that have been read since the last report.
+        self._checksums: Final[dict[int, None]] = {}
+
+    def install(self) -> None:
+        read = self._unresolved[Access.READ]
+        connected = self._unresolved[Access.DATABASE]
+
+        def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
+            if event not in FILE_EVENTS:
+                return
+            if event == "open" and type(args[0]) is str and not args[2] & WRITING_FLAGS:
+                read.add(args[0])
+                if not len(read) % _BATCH:
+                    self._mute_busy()
+            elif self._paused == get_ident():
+                return
+            elif event == "sqlite3.connect" and type(args[0]) is str and ":" not in args[0]:
+                connected.add(args[0])
+            else:
+                if event == "os.chdir":
+                    self._resolve()
+                self.note_event(event, args)
+
+        sys.addaudithook(audit)
+        replace_everywhere([self.wrap(*item) for item in find_functions(UNAUDITED).items()])
+        self.watch_commands()
+
+    def begin_task(self) -> None:
+        """Start a report. The first also starts the watches, which a keeper must not share with its forks."""
+        if self._is_complete and self._watcher is None:
+            os.register_at_fork(before=self._give_up)  # what a fork tests is lost with it
+            with self.pause(), self._survive_errors():
+                self._watcher = OpenWatcher(self._layout.shared, self._max_watches)
+        for use, paths in self._lasting.items():
+            self._lasting[use] = self._summarize(paths)
+        self._common = _build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
+        self._calls = []
+        self._room = MAX_KEYS - len(self._common)
+
+    def begin_call(self, index: int | None) -> None:
+        if index not in (None, len(self._calls)):  # a call that could not be loaded has left a gap in the report
+            self._room = -1
+        self._resolve()
+        self._accesses = _create_accesses()
+
+    @contextlib.contextmanager
+    def pause(self, *, lists_all: bool = False) -> Iterator[set[str]]:
+        """Ignore the view's own work, but not that of other threads and processes.
+
+        Args:
+            lists_all: That work may list any shared directory.
+
+        Yields:
+            A set, to which the view must add the paths that it opens.
+        """
+        self._resolve()
+        self._collect()
+        self._paused = get_ident()
+        own: set[str] = set()
+        try:
+            yield own
+        finally:
+            if (watcher := self._watcher) is not None:
+                with self._watcher_lock, self._survive_errors():
+                    watcher.read()
+                    own |= watcher.watch_new()
+            self._collect(own, lists_all=lists_all)
+            self._unresolved[Access.READ].clear()  # inotify has seen those of other threads
+            self._paused = None
+
+    def get_access(self, path: str) -> Access:
+        directory, _, name = path.rpartition("/")
+        found = Access.UNKNOWN
+        for access, names in self._accesses.items():
+            if name in names.get(directory, ()):
+                found |= access
+        return found
+
+    def list_written(self) -> set[str]:
+        """Return the files that Python has opened for writing during this call, apart from databases."""
+        paths: set[str] = set()
+        for directory, names in list(self._accesses[Access.WRITE].items()):
+            paths.update(f"{directory}/{name}" for name in names.difference(self._databases.get(directory, ())))
+        return paths
+
+    def end_call(self, arguments: Arguments | None, touched: Collection[str], find_original: _FindOriginal) -> None:
+        """Finish the record of a call. This must happen within ``pause``.
+
+        Args:
+            arguments: None for imports and an initializer, whose uses count for all later calls.
+            touched: The paths that it may have changed.
+            find_original: Returns the caller's version of one.
+        """
+        uses = self._uses
+        self._uses = collections.defaultdict(set)
+        outputs = self._classify(uses, touched, find_original)
+        for path in itertools.islice(itertools.chain(uses[Use.LISTED], uses[Use.READ]), MAX_OBSERVATIONS):
+            self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
+        items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
+        own = {(Use.WRITTEN, path) for path in self._summarize(outputs)}
+        if not self._is_complete:
+            return
+        if arguments is None:
+            self._common += self._keep(items | own)
+            self._room -= len(items | own)
+            return
+        start = f"{self._layout.directory}/"
+        counting, lasting = self._inputs.add_call(arguments, {item: item[1].removeprefix(start) for item in items})
+        # A C library may have tested a path among the arguments.
+        named = filter(None, map(self._find_path, filter(PATH.search, arguments.texts)))
+        own.update((Use.READ, path) for path in named if path not in touched)
+        call = CallUses(_build_keys(own | counting), self._keep(lasting))
+        self._room -= 1 + len(call.own) + len(call.lasting)
+        if self._room >= 0:
+            self._calls.append(call)
+
+    def take_report(self) -> tuple[tuple[int, ...], TaskUses | None]:
+        """Return ``read_files`` and ``uses`` of the task's ``EnvironmentReport``."""
+        read_files = tuple(itertools.islice(self._checksums, MAX_OBSERVATIONS))
+        self._checksums.clear()
+        if not (self._is_complete and self._calls) or len(self._common) > MAX_KEYS:
+            return read_files, None
+        return read_files, TaskUses(self._common, tuple(self._calls))
+
+    def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
+        if self._paused != get_ident() and self._layout.shared:
+            method(*args, **options)
+
+    def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
+        with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or no file can have that name
+            path = self._layout.resolve(file)
+            if find_root(path, self._layout.shared) and b"/__pycache__" not in os.fsencode(path):
+                return path
+        return None
+
+    def _add_operation(self, operation: Operation, path: str) -> None:
+        directory, _, name = path.rpartition("/")
+        for access in _ACCESSES.get(operation, ()):
+            self._add_access(access, directory, [name])
+        if operation in LISTINGS:
+            self._listings[path] += 1
+
+    def _add_use(self, use: Use, path: str) -> None:
+        self._uses[use].add(path)
+
+    def _add_named(self, path: str) -> None:
+        self._named.add(path)
+
+    def _add_redirection(self, operation: Operation, path: str) -> None:
+        """Do nothing, because the view finds all changes."""
+
+    def _classify(self, uses: _Uses, touched: Collection[str], find_original: _FindOriginal) -> set[str]:
+        """Add what only inotify and the changes have shown to a call's uses, and return its new files."""
+        outputs = set()
+        for path in touched:
+            self._opened.discard(path)
+            original = find_original(path)
+            if original is None:
+                outputs.add(path)
+            elif original.entry.action is Action.DIRECTORY and not os.path.isdir(path):
+                uses[Use.READ].add(path)
+                uses[Use.LISTED].add(path + MEMBERS)
+            elif original.entry.action is Action.DIRECTORY or self.get_access(path):
+                uses[Use.WRITTEN].add(path)
+            else:  # a C library or a subprocess may have read it too
+                uses[Use.READ].add(path)
+        named = self._named
+        self._named = set()
+        uses[Use.READ].update(self._opened, named.difference(touched))
+        self._opened.clear()
+        if self.uses_times:
+            self.uses_times = False
+            uses[Use.STATUS] |= uses[Use.READ]
+        return outputs
+
+    def _keep(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
+        """Let some uses count for all later calls, and return the keys of those that are new."""
+        new = [(use, path) for use, path in items if path not in self._lasting[use]]
+        for use, path in new:
+            self._lasting[use].add(path)
+        return _build_keys(new)
+
+    def _summarize(self, paths: set[str]) -> set[str]:
+        """Return at most ``MAX_PATHS`` paths that cover some others, or give up."""
+        if len(paths) <= MAX_PATHS:
+            return paths
+        count = len(paths)
+        summary = set()
+        for start, names in sorted(_group_by_directory(paths).items(), key=lambda item: -len(item[1])):
+            if count > MAX_PATHS:
+                summary.add(start[:-1] + MEMBERS)
+                count -= len(names) - 1
+            else:
+                summary.update(start + name for name in names)
+        if count > MAX_PATHS:
+            self._give_up()
+            return set()
+        return summary
+
+    def _add_access(self, access: Access, directory: str, names: Collection[str]) -> None:
+        self._accesses[access][directory].update(names)
+        if access is Access.DATABASE:
+            self._databases[directory].update(names)
+
+    def _resolve(self) -> None:
+        """Examine the unresolved paths. Those in one directory are treated together."""
+        for access, unresolved in self._unresolved.items():
+            files = unresolved.copy()  # other threads may be adding to it
+            unresolved.difference_update(files)
+            for start, names in _group_by_directory(files).items():
+                directory = self._find_path(start or os.curdir)
+                if directory is None:  # a file may be shared by itself
+                    for name in names:
+                        self.note(Operation.READ if access is Access.READ else Operation.CONNECT, start + name)
+                    continue
+                self._add_access(access, directory, names)
+                paths = [directory + MEMBERS] if len(names) > MAX_PATHS else [f"{directory}/{name}" for name in names]
+                self._uses[Use.READ].update(paths)
+
+    def _mute_busy(self) -> None:
+        if self._paused is None and (watcher := self._watcher) is not None:
+            with self._watcher_lock, self._survive_errors():
+                watcher.read(mutes=True)
+
+    def _collect(self, ignored: Collection[str] = (), *, lists_all: bool = False) -> None:
+        if (watcher := self._watcher) is None:
+            return
+        listings = self._listings
+        self._listings = collections.Counter()
+        with self._watcher_lock, self._survive_errors():
+            watcher.read()
+            self._opened.update(watcher.opened.difference(ignored))
+            for path, count in () if lists_all else watcher.listed.items():
+                if count > listings[path] and path not in ignored:
+                    self._uses[Use.LISTED].add(path + MEMBERS)
+                    self._uses[Use.READ].add(path + MEMBERS)  # du, for example, gets their sizes without opening them
+            watcher.opened.clear()
+            watcher.listed.clear()
+
+    @contextlib.contextmanager
+    def _survive_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (AttributeError, ImportError, OSError):  # the first two mean that Python cannot call inotify
+            self._give_up()
+
+    def _give_up(self) -> None:
+        """Report no uses from now on. The process may have cached whatever has been missed."""
+        self._is_complete = False
+        watcher = self._watcher
+        self._watcher = None
+        if watcher is not None:
+            watcher.close()
+
+
+def _create_accesses() -> dict[Access, dict[str, set[str]]]:
+    return {access: collections.defaultdict(set) for access in Access}
+
+
+def _group_by_directory(paths: Collection[str]) -> dict[str, list[str]]:
+    """Return the last parts of some paths by the rest, which is empty or ends with a slash."""
+    groups = collections.defaultdict(list)
+    for path in paths:
+        end = path.rfind("/") + 1
+        groups[path[:end]].append(path[end:])
+    return groups
+
+
+def _build_keys(items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
+    return tuple(build_key(use, os.fsencode(path)) for use, path in items)
