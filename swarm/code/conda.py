@@ -17,7 +17,7 @@ import msgspec
 from swarm.content.environment import MACHINE_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import is_secret_variable
-from swarm.functions.conda_packages import METADATA_DIRECTORY
+from swarm.functions.conda_packages import METADATA_DIRECTORY, list_prefixes
 from swarm.privacy.known import INITIAL_VARIABLES
 from swarm.privacy.values import has_suspect_name, is_plain, is_random
 
@@ -105,7 +105,7 @@ class CondaEnvironment:
 
 def find_own_environment() -> CondaEnvironment | None:
     """Return the environment of this program's interpreter, if it is one of conda's."""
-    return CondaEnvironment(sys.prefix) if _is_environment(sys.prefix) else None
+    return CondaEnvironment(sys.prefix) if sys.prefix in list_prefixes() else None
 
 
 def find_environment(path: str) -> CondaEnvironment | None:
@@ -115,16 +115,6 @@ def find_environment(path: str) -> CondaEnvironment | None:
             if path.startswith(f"{prefix}/") and CondaEnvironment(prefix).has_file(path):
                 return CondaEnvironment(prefix)
     return None
-
-
-def list_prefixes() -> list[str]:
-    """Return the environments that have this program's interpreter, or an entry of its ``PATH``."""
-    parents = (os.path.dirname(os.path.abspath(entry)) for entry in os.get_exec_path())
-    return list(filter(_is_environment, dict.fromkeys((sys.prefix, *parents))))
-
-
-def _is_environment(prefix: str) -> bool:
-    return os.path.isdir(f"{prefix}/{METADATA_DIRECTORY}")
 
 
 @functools.cache

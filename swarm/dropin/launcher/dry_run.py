@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
-from swarm.code.conda import CondaEnvironment, list_prefixes
+from swarm.code.conda import CondaEnvironment
 from swarm.code.copying import Copying, choose_copying
 from swarm.code.installed import Installed
 from swarm.code.packing import Project, collect_project
@@ -25,6 +25,7 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
+from swarm.functions.conda_packages import list_prefixes
 from swarm.functions.imports import Module, list_imported_names, resolve_import
 from swarm.privacy.files import Decision, describe_decisions
 from swarm.privacy.known import is_dotenv, list_secrets, list_settings

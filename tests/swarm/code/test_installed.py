@@ -5,10 +5,11 @@ import os
 import attrs
 import pytest
 
-from swarm.code.conda import CondaEnvironment
+from swarm.code.conda import CondaEnvironment, find_environment
 from swarm.code.copying import Copying
 from swarm.code.installed import Installed
 from swarm.errors import ConfigurationError
+from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import Distribution
 from swarm.privacy.known import INITIAL_VARIABLES
 from tests.conda_environment import COMPILED, SITE, add_package, install_compiled
@@ -42,6 +43,15 @@ def test_a_package_below_lib64_keeps_that_path(tmp_path):
     assert installed.mounts == (str(site),)
     assert installed.list_variables() == {"PYTHONPATH": str(site)}
     assert f"{site}/fast/__init__.py" in installed.paths
+
+
+@pytest.mark.parametrize(("directory", "is_in_use"), [("bin", True), ("sbin/", True), ("condabin", False)])
+def test_sending_and_resuming_agree_on_the_environments_in_use(tmp_path, monkeypatch, directory, is_in_use):
+    add_package(tmp_path, "aligner", {"bin/align": ""})
+    monkeypatch.setenv("PATH", f"{tmp_path}/{directory}")
+
+    assert (find_environment(f"{tmp_path}/bin/align") is not None) == is_in_use
+    assert list_versions().get("aligner of conda") == ("1.0-0" if is_in_use else None)
 
 
 def test_path_keeps_its_order_and_a_hidden_program_is_named(tmp_path, monkeypatch):
