@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import textwrap
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Final
@@ -11,12 +10,12 @@ from typing import Final
 from swarm.content.environment import Kind
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.errors import SwarmError
+from swarm.formatting.terminal import wrap_notice as wrap_notice  # noqa: PLC0414 -- recorder and losses import it
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
 
 MAX_LISTED: Final = 10
-_WIDTH: Final = 79
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
 WAIT_HINT: Final = "To start on this machine without waiting, use: swarm python --with-local"
 VARIABLE_HINT: Final = "To send a variable, use swarm python --env NAME, or env=[NAME]."
@@ -65,13 +64,9 @@ NOTICES: Final = Notices(
 )
 
 
-def wrap_notice(text: str) -> str:
-    return textwrap.fill(text, _WIDTH, break_long_words=False, break_on_hyphens=False)
-
-
 def add_caveat(difference: str, remedy: str = "") -> None:
     """Warn of a difference that matters only if a worker's result counts."""
-    message = f"{wrap_notice(f'Results may differ: {difference}')}\n{remedy}".rstrip()
+    message = f"Results may differ: {difference}\n{remedy}".rstrip()
     caveats = _holder.get()
     if caveats is None or caveats.is_released:
         NOTICES.add(message)
@@ -80,23 +75,16 @@ def add_caveat(difference: str, remedy: str = "") -> None:
 
 
 def explain_stay(subject: str, reason: str, remedy: str = "") -> str:
-    """Return the notice for calls that run on this machine. The further lines of the reason are its details."""
-    first, *details = reason.splitlines()
-    sentence = f"{subject} runs on this machine, because {first}{'' if details else '.'}"
-    lines = [wrap_notice(sentence)]
-    for line in details:
-        lines.append(textwrap.fill(line, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False))
-    for line in remedy.splitlines():
-        is_command = line.endswith(" …")
-        lines.append(line if is_command else wrap_notice(line))
-    return "\n".join(filter(None, lines))
+    """Return the notice for calls that run on this machine. The reason ends with a colon if details follow it."""
+    ending = "" if "\n" in reason else "."
+    return f"{subject} runs on this machine, because {reason}{ending}\n{remedy}".rstrip()
 
 
 def explain_error(subject: str, error: BaseException) -> str:
     """Return the notice for calls that run on this machine because they cannot be sent."""
     if isinstance(error, NeedsThisMachine):
-        return f"{subject} runs on this machine, because its pool uses {error}."
-    if not isinstance(error, SwarmError):
-        return explain_stay(subject, f"workers cannot help:\n{error!r}")
-    remedies = [line for line in (error.hint or "").splitlines() if line != LOCAL_HINT]
-    return explain_stay(subject, f"workers cannot help:\n{error}", textwrap.indent("\n".join(remedies), "  "))
+        return explain_stay(subject, f"its pool uses {error}")
+    details = [repr(error)]
+    if isinstance(error, SwarmError):
+        details = [line for line in f"{error}\n{error.hint or ''}".splitlines() if line and line != LOCAL_HINT]
+    return explain_stay(subject, "\n\t".join(["workers cannot help:", *details]))

@@ -26,7 +26,7 @@ __all__: list[str] = []
 
 _POLL_S: Final = 0.5
 _LOCAL_NOTICE: Final = (
-    "Reusing local results. Files that only C libraries or other programs open are\n"
+    "Reusing local results. Files that only C libraries or other programs open are "
     "not checked for changes, unless --read or --files names them."
 )
 

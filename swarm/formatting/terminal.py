@@ -89,6 +89,26 @@ def fit(text: str, stream: TextIO, *, indent: int | None = None) -> str:
     return "\n".join(lines)
 
 
+def wrap_notice(text: str) -> str:
+    """Break the lines that exceed 80 columns at spaces, whether or not they go to a terminal.
+
+    A line that starts with a space is a command or an item of a list, and stays whole so that it can be copied.
+    One that starts with a tab is prose, such as an error message, and is indented by two spaces.
+    """
+    lines = []
+    for line in text.split("\n"):
+        margin = "  " if line.startswith("\t") else ""
+        indented = margin + line.removeprefix("\t")
+        if line.startswith(" ") or len(indented) <= _DEFAULT_COLUMNS:
+            lines.append(indented)
+        else:
+            width = _DEFAULT_COLUMNS - 1
+            lines += textwrap.wrap(
+                indented, width, subsequent_indent=margin, break_long_words=False, break_on_hyphens=False
+            )
+    return "\n".join(lines)
+
+
 class EscapedStream:
     """A text stream that escapes what is written to it. Its ``buffer`` does not."""
 

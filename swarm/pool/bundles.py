@@ -152,7 +152,7 @@ class Bundle:
     def _review_without_report(self, result: Result, used: ContentRef) -> bool:
         if result.status is Status.COMPLETED:
             self._notices.add(
-                "A worker is older than 0.4.0, and cannot say what it lacks or which Python it\n"
+                "A worker is older than 0.4.0, and cannot say what it lacks or which Python it "
                 f"has. This program has {OWN_PYTHON}. To see the workers' versions, run: swarm workers"
             )
         optional = self._versions[used].package_names - self.project.package_names

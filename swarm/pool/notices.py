@@ -5,7 +5,6 @@ from __future__ import annotations
 import collections
 import os
 import tempfile
-import textwrap
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,7 +13,7 @@ from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, 
 from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.secrets import is_credential_name
-from swarm.formatting.terminal import escape_line, escape_text
+from swarm.formatting.terminal import escape_line, escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG
 from swarm.privacy.files import find_secret_files
 from swarm.privacy.names import is_environment
@@ -74,16 +73,16 @@ class Notices:
         self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
 
     def add(self, message: str, *, key: str | None = None) -> None:
-        """Log a message, unless it has been logged, or another with the same key."""
+        """Log a message, unless it has been logged, or another with the same key. See ``wrap_notice`` for its form."""
         if (key or message) not in self._messages:
             self._messages.add(key or message)
-            POOL_LOG.warning("%s", escape_text(message))
+            POOL_LOG.warning("%s", wrap_notice(escape_text(message)))
 
     def add_names(self, heading: str, names: Iterable[str]) -> None:
         """List those of some names that have not been listed under a heading."""
         if new := [name for name in names if f"{heading} {name}" not in self._messages]:
             self._messages.update(f"{heading} {name}" for name in new)
-            self.add(textwrap.fill(f"{heading}: {', '.join(new)}", 79, subsequent_indent="  "))
+            self.add(f"{heading}: {', '.join(new)}")
 
     def check_report(self, function: str, report: EnvironmentReport, dependencies: Dependencies) -> None:
         """Warn if a worker has another version of Python, or has left out observations."""
@@ -134,7 +133,7 @@ class Notices:
 
     def describe_difference(self, kind: Kind, name: str) -> tuple[str, str]:
         """Return a clause that says what a call has done, with the name on its own line, and the remedy."""
-        return f"it {_describe_action(kind)}\n{escape_line(name)}", self._find_remedy(kind, escape_line(name))
+        return f"it {_describe_action(kind)}\n  {escape_line(name)}", self._find_remedy(kind, escape_line(name))
 
     def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
         if "{path}" in self._remedies.get(kind, "") and not _is_temporary(names[0]):

@@ -97,7 +97,8 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     messages, functions = caller.compare("-m", "sharing")
     assert functions == {"sharing.add_squares"}
     assert messages.splitlines() == [
-        "sharing.count() runs on this machine, because its pool uses shared memory (COUNTER).",
+        "sharing.count() runs on this machine, because its pool uses shared memory",
+        "(COUNTER).",
         "sharing.announce() runs on this machine, because its pool uses a queue.",
         "sharing.append() runs on this machine, because its pool uses a manager.",
     ]
@@ -415,7 +416,7 @@ def test_the_globals_of_an_ignored_module_stay_here(caller):
     source = "import multiprocessing, private\ndef f(): return len(private.PIN)\nprint(multiprocessing.Pool().apply(f))"
     write_files(caller.home / "ignoring", {"main.py": source, "private.py": "PIN = '1234'", ".gitignore": "private.py"})
     messages, functions = caller.compare("ignoring/main.py")
-    assert "runs on this machine, because its pool uses a module that is not sent (private)" in messages
+    assert "this machine, because its pool uses a module that is not sent (private)" in " ".join(messages.split())
     assert "PIN" not in messages
     assert functions == set()
 

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import os
-import textwrap
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from swarm.formatting.counts import format_list, list_names
-from swarm.formatting.terminal import escape_text
+from swarm.formatting.terminal import escape_text, wrap_notice
 from swarm.pool.log import start_line
 
 __all__: list[str] = []
@@ -19,7 +17,6 @@ __all__: list[str] = []
 _STDERR: Final = 2
 _RETRY_S: Final = 0.2
 _MAX_LISTED_FILES: Final = 10
-_wrap: Final = functools.partial(textwrap.fill, width=79, break_long_words=False, break_on_hyphens=False)
 
 
 class Messages:
@@ -33,15 +30,12 @@ class Messages:
         self._left_files: Final[set[str]] = set()
 
     def say(self, message: str, hint: str | None = None) -> None:
-        first, *others = [*message.splitlines(), *(hint or "").splitlines()]
-        lines = [_wrap(first, subsequent_indent="  ")]
-        lines += [_wrap(line, initial_indent="  ", subsequent_indent="  ") for line in others]
-        self._write("\n".join(lines))
+        self._write("\n\t".join([*message.splitlines(), *(hint or "").splitlines()]))
 
     def say_once(self, message: str) -> None:
         if message not in self._said:
             self._said.add(message)
-            self._write(_wrap(message))
+            self._write(message)
 
     def add_loss(self, host: str, files: Sequence[str]) -> None:
         """Say that a host was lost while calls ran there in place, and remember that for the summary."""
@@ -53,7 +47,7 @@ class Messages:
         return _describe_losses(self._lost_hosts, self._left_files) if self._lost_hosts else ""
 
     def _write(self, text: str) -> None:
-        self._waiting.append(f"{escape_text(text)}\n")
+        self._waiting.append(f"{wrap_notice(escape_text(text))}\n")
         if len(self._waiting) == 1:
             self._flush()
 
@@ -67,7 +61,7 @@ class Messages:
 
 
 def _describe_losses(hosts: Collection[str], files: Collection[str]) -> str:
-    text = _wrap(f"Calls that had started on {list_names(sorted(hosts))} were interrupted, and run again.")
+    text = f"Calls that had started on {list_names(sorted(hosts))} were interrupted, and run again."
     if not files:
         return text
     heading = "They may have left these files incomplete, or appended to them twice:"

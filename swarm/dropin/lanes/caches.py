@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 
 from swarm.content.environment import HOME, TEMPORARY, EnvironmentReport, Kind
 from swarm.content.layout import find_root
-from swarm.dropin.notices import wrap_notice
 from swarm.formatting import shell
 from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line
@@ -31,7 +30,6 @@ _TIKTOKEN_VARIABLE: Final = "TIKTOKEN_CACHE_DIR"
 #: Without this, Hugging Face's libraries ask their server even for a file that they have.
 _HUB_OFFLINE: Final = "HF_HUB_OFFLINE"
 _HUB_PATH: Final = re.compile(r"/huggingface/|/(models|datasets)--")
-_REASON: Final = "it looked for files in a cache that only this machine has:"
 HUB_HOST: Final = "huggingface.co"
 HUB_REMEDY: Final = f"If calls only use the shared cache, set {_HUB_OFFLINE}=1, and add --env {_HUB_OFFLINE}."
 
@@ -44,7 +42,7 @@ class Cache(NamedTuple):
 
     @property
     def reason(self) -> str:
-        return f"{_REASON}\n{escape_line(self.directory)}"
+        return f"it looked for files in a cache that only this machine has:\n  {escape_line(self.directory)}"
 
     @property
     def remedy(self) -> str:
@@ -53,8 +51,7 @@ class Cache(NamedTuple):
         return f"To share it, use:\n  {' '.join([*settings, 'swarm python', *options])} …"
 
     def explain_failure(self, function: str) -> str:
-        heading = wrap_notice(f"A call of {function}() failed after {_REASON}")
-        return f"{heading}\n  {escape_line(self.directory)}\n{self.remedy}"
+        return f"A call of {function}() failed after {self.reason}\n{self.remedy}"
 
 
 def find_cache(report: EnvironmentReport | None) -> Cache | None:

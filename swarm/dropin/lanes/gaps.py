@@ -27,7 +27,7 @@ from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, O
 from swarm.content.manifest import ContentRef
 from swarm.dropin.lanes.caches import HUB_HOST, HUB_REMEDY, find_cache
 from swarm.dropin.lanes.returned_files import Obstacle
-from swarm.dropin.notices import NOTICES, VARIABLE_HINT, explain_stay, wrap_notice
+from swarm.dropin.notices import NOTICES, VARIABLE_HINT, explain_stay
 from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
 from swarm.formatting.counts import list_names
 from swarm.formatting.terminal import escape_line
@@ -141,9 +141,9 @@ class Gaps:
         if gap is not None and self._is_private and not self.is_isolated(result):
             return gap._replace(remedy=f"{_REPETITION_NOTICE}\n{gap.remedy}", is_final=True)
         if gap is None and _is_foreign(error):
-            gap = Gap("error", f"it failed on a worker:\n{_describe(error)}") if self._is_sharing else None
+            gap = Gap("error", f"it failed on a worker:\n\t{_describe(error)}") if self._is_sharing else None
         elif gap is None and self._needs_confirmation(function, error) and self.is_isolated(result):
-            reason = f"a call that succeeds here has failed on a worker:\n{_describe(error)}"
+            reason = f"a call that succeeds here has failed on a worker:\n\t{_describe(error)}"
             gap = Gap("unconfirmed", reason, _STATE_HINT, is_final=True)
             self._doubted[call] = _blame_cache(read_environment(result), gap)
             return Gap(None)
@@ -193,7 +193,7 @@ class Gaps:
         if self._strikes[function, gap.kind] == 1:
             NOTICES.add(explain_stay(subject, gap.reason, gap.remedy), key=f"{function} stays for {gap.kind}")
         elif is_last:
-            NOTICES.add(wrap_notice(f"All further calls of {function}() run on this machine."))
+            NOTICES.add(f"All further calls of {function}() run on this machine.")
 
     def _needs_confirmation(self, function: str, error: BaseException) -> bool:
         """Return whether to repeat a call that has raised an exception. Its worker may lack state that is not found."""
@@ -226,7 +226,7 @@ class Gaps:
             return None
         names = sorted(map(describe_provider, lacking))
         if bundle.add_packages(lacking):
-            NOTICES.add(wrap_notice(f"Repeating calls of {function}() with {list_names(names)}."))
+            NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
             return _TAINTED
         return Gap("package", f"it uses {list_names(names)}, which workers cannot install", is_final=True)
 
@@ -261,10 +261,10 @@ def _blame_temporary_file(pickles: Iterable[bytes], gap: Gap) -> Gap:
 def _find_in_setup(result: Result, error: BaseException) -> Gap | None:
     """Return the gap for a call that has had no effect, such as one that has not started."""
     if result.reason == Reason.SETUP_FAILED:
-        reason = f"a worker could not set it up:\n{_describe(error)}"
+        reason = f"a worker could not set it up:\n\t{_describe(error)}"
         return _blame_cache(read_environment(result), Gap("setup", reason, is_final=True))
     if result.reason == INPUT_TOO_LARGE:  # the root has found no other worker for it
-        return Gap("room", f"no worker has room for it:\n{_describe(error)}")
+        return Gap("room", f"no worker has room for it:\n\t{_describe(error)}")
     return None
 
 
@@ -274,15 +274,15 @@ def _find_in_error(error: BaseException) -> Gap | None:
     if isinstance(error, TaskError) and error.type_name is None:
         is_result = error.reason in (UNREADABLE, Reason.EXECUTOR_ERROR)
     if is_result:
-        return Gap("result", f"a worker cannot return its result:\n{_describe(error)}")
+        return Gap("result", f"a worker cannot return its result:\n\t{_describe(error)}")
     if isinstance(error, ConfigurationError):  # the worker could not rebuild a global
-        return Gap("global", f"it failed on a worker:\n{_describe(error)}", error.hint or "")
+        return Gap("global", f"it failed on a worker:\n\t{_describe(error)}", error.hint or "")
     if NETWORK_REMEDY in getattr(error, "__notes__", ()):
         return Gap(Kind.NETWORK, "it needs the network", _NETWORK_HINT)
     if isinstance(error, ImportError):
         missing = _MISSING_MODULE.search(str(error))
         if missing is None or find_spec(missing[1]) is not None:
-            return Gap(Kind.MODULE, f"a worker lacks one of its modules:\n{_describe(error)}")
+            return Gap(Kind.MODULE, f"a worker lacks one of its modules:\n\t{_describe(error)}")
     return _find_in_lookup(error)
 
 

@@ -238,7 +238,7 @@ class HelperLane(Lane):
             except ApiUnreachable as exc:
                 if self._pool.recorder.is_resumed:  # the earlier results must not wait
                     raise
-                NOTICES.add(f"Calls run on this machine until the root answers:\n  {exc}", key="no root")
+                NOTICES.add(f"Calls run on this machine until the root answers:\n\t{exc}", key="no root")
                 if self._closed.wait(_RETRY_S):
                     raise
             else:

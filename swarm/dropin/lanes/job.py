@@ -412,5 +412,5 @@ def _describe_missed(function: str, variable: str) -> ConfigurationError:
         f"{function}() needs the variable {variable}, which may be secret and was not sent",
         hint=f"use swarm python --env {variable}, or env=[{variable!r}]",
     )
-    NOTICES.add(f"Calls of {function}() failed:\n  {error}\n  {error.hint}")  # the program may ignore exceptions
+    NOTICES.add(f"Calls of {function}() failed:\n\t{error}\n\t{error.hint}")  # the program may ignore exceptions
     return error

@@ -64,7 +64,7 @@ class OwnHosts(OtherMachines):
     def keep_in_place(self, reason: Exception) -> bool:
         if self.is_in_place or self._run is None or not self._count(self._run, [IN_PLACE_LABEL]).workers:
             return False
-        NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n  {reason}")
+        NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n\t{reason}")
         self._use_only_in_place()
         return True
 

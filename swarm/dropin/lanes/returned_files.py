@@ -109,7 +109,7 @@ class Returned:
     def find_obstacle(self, index: int) -> Obstacle | None:
         """Check the changes of a call, without any effect."""
         if self._problem is not None:
-            return Obstacle(f"its files did not arrive:\n{escape_line(self._problem)}")
+            return Obstacle(f"its files did not arrive:\n\t{escape_line(self._problem)}")
         if self._unshared:
             return Obstacle(*NOTICES.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0]))))
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
@@ -118,15 +118,17 @@ class Returned:
                 if path := changes.find_refused():
                     reason = changes.refused[path]
                     name = escape_line(show_path(Path(path)))
-                    return Obstacle(f"a worker may not change this file:\n{name}: {reason}", _REMEDIES.get(reason, ""))
+                    return Obstacle(
+                        f"a worker may not change this file:\n  {name}: {reason}", _REMEDIES.get(reason, "")
+                    )
                 if path := changes.find_conflict():
                     if is_misspelled(path):
                         return Obstacle(*NOTICES.describe_difference(Kind.SPELLING, show_path(Path(path))))
                     name = escape_line(show_path(Path(path)))
-                    return Obstacle(f"another call or the program has also changed:\n{name}", is_conflict=True)
+                    return Obstacle(f"another call or the program has also changed:\n  {name}", is_conflict=True)
                 if path := changes.find_updated():  # a lock on that file would not have bound the worker
                     name = escape_line(show_path(Path(path)))
-                    return Obstacle(f"it updates a file that a call here may be updating:\n{name}", is_conflict=True)
+                    return Obstacle(f"it updates a file that a call here may be updating:\n  {name}", is_conflict=True)
         return None
 
     def list_files(self, index: int) -> list[Stored]:

@@ -209,7 +209,7 @@ class Outcomes:
             cause = escape_line("".join(traceback.format_exception_only(error)).partition("\n")[0])
             if isinstance(error, SwarmError) and error.hint:
                 cause = escape_line(str(error)) + f"\n{error.hint}"
-            NOTICES.add(f"A call of {name}() failed:\n  {cause:.500}", key=f"{name} failed")
+            NOTICES.add(f"A call of {name}() failed:\n\t{cause:.500}", key=f"{name} failed")
 
     def has_value(self, index: int) -> bool:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None

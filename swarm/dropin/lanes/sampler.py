@@ -28,7 +28,7 @@ from swarm.dropin.lanes.counts import POOLS
 from swarm.dropin.lanes.routes import Outcomes, SentPickledRoute
 from swarm.dropin.lanes.sending import Sender
 from swarm.dropin.lanes.shipment import Shipment
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import NOTICES
 from swarm.errors import SwarmError
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
@@ -280,7 +280,7 @@ def _read_own_files(own: _OwnCall, paths: Iterable[str]) -> dict[str, Outline]:
 def _describe(function: str, difference: Difference) -> str:
     here, there = _shorten(difference.here, difference.there)
     lines = (
-        wrap_notice(f"{function}() gives different results on workers. In one call,"),
+        f"{function}() gives different results on workers. In one call,",
         escape_line(f"{difference.path}{difference.element}"[:200]) + " is",
         f"  here:        {escape_line(here)}",
         f"  on a worker: {escape_line(there)}",

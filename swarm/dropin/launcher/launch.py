@@ -95,7 +95,7 @@ def _find_program(arguments: Sequence[str], *, may_run_plainly: bool) -> _Progra
         if not may_run_plainly:
             raise ConfigurationError(f"{arguments[index]} cannot use workers, because {exc}") from exc
         reason = str(exc).partition("\n")[0]
-        print(f"{arguments[index]} runs on this machine, because {reason}.", file=sys.stderr, flush=True)
+        _notify(f"{arguments[index]} runs on this machine, because {reason}.")
         os.execv(command.python, [command.python, *command.flags, *rest])  # noqa: S606 -- the user's own command
     return _Program(command.python, [*allow_variables(command.flags), *rest], runtime, has_flag(command.flags, "EI"))
 
@@ -109,7 +109,13 @@ def _note_misplaced_option(arguments: Sequence[str]) -> None:
     for flag in sorted({word.partition("=")[0] for word in words} & _PLACE_FLAGS):
         with contextlib.suppress(OSError), open(script, "rb") as file:
             if flag.encode() not in file.read():
-                print(f"{flag} is passed to {script}. If it is for swarm python, put it first.", file=sys.stderr)
+                _notify(f"{flag} is passed to {script}. If it is for swarm python, put it first.")
+
+
+def _notify(notice: str) -> None:
+    from swarm.formatting.terminal import wrap_notice
+
+    print(wrap_notice(notice), file=sys.stderr, flush=True)
 
 
 def _build_variables(program: _Program, *, is_resumed: bool) -> tuple[dict[str, str], dict[str, str]]:

@@ -32,6 +32,7 @@ from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
 from swarm.errors import ConfigurationError
+from swarm.formatting.terminal import wrap_notice
 from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
 
@@ -106,7 +107,7 @@ def _finish(started_at: float, *, has_file: bool) -> None:
         summary = "\n".join(filter(None, [summary, *(hub.describe_losses() for hub in HUBS.values())])) or None
     if summary is not None:
         with contextlib.suppress(OSError):
-            os.write(_STDERR, f"{summary}\n".encode())
+            os.write(_STDERR, f"{wrap_notice(summary)}\n".encode())
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

@@ -7,7 +7,6 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from swarm.dropin.lanes.counts import Pools, Work
-from swarm.dropin.notices import wrap_notice
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 
@@ -60,7 +59,7 @@ def describe_run(
         others = number_of(totals.machines, "other machine")
         summary = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}.\nThey took {times}"
         if names := [f"{name}()" for name in sorted(pools.unchecked)]:
-            summary += "\n" + wrap_notice(f"Results of {list_names(names)} were not compared between machines.")
+            summary += f"\nResults of {list_names(names)} were not compared between machines."
     else:
         summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
     # A resumed run makes only the calls that remain, and python would not use this machine any better.

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.lanes.counts import POOLS
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.state import is_own
 from swarm.dropin.placement import LAUNCH
 from swarm.functions.wrappers import get_package, iter_frames, watch_method
@@ -93,7 +93,7 @@ def _decide(kind: str, starter: str) -> None:
     STARTS.is_decided = True
     names = [name for name in list(sys.modules) if name == starter or _is_program(name)]
     if not any(map(_may_use_pool, names)):
-        _explain(wrap_notice(f"The program's {kind} run on this machine. {_REMEDY}"))
+        _explain(f"The program's {kind} run on this machine. {_REMEDY}")
 
 
 def _may_use_pool(module: str) -> bool:

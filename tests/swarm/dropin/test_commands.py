@@ -142,7 +142,8 @@ def test_a_command_with_an_old_interpreter_runs_plainly(swarm, directory):
     script = write_program(directory / "tool", f"#!{python} -s\n")
     done = swarm("python", "tool", "a")
     assert (done.returncode, done.stdout) == (7, f"-s {script} a\n")
-    assert done.stderr == f"tool runs on this machine, because {python} is Python 3.8, and workers need 3.11 to 3.14.\n"
+    notice = " ".join(done.stderr.split())
+    assert notice == f"tool runs on this machine, because {python} is Python 3.8, and workers need 3.11 to 3.14."
     for option in ("--dry-run", "--no-local"):
         done = swarm("python", option, "tool")
         assert (done.returncode, done.stdout) == (2, "")
