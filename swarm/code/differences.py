@@ -80,7 +80,7 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         return
     if kind != Kind.EXTENSION:
         yield from _compare(kind, name, project)
-    elif name in sys.modules or name in project.modules:  # a library may try one for a GPU that neither machine has
+    elif sys.modules.get(name) or name in project.modules:  # a library may try one for a GPU that neither machine has
         yield Difference(Kind.EXTENSION, name)
 
 
