@@ -117,10 +117,8 @@ class Returned:
                 changes = Changes(stored, self._layout, _program.kept, _program.written)
                 if path := changes.find_refused():
                     reason = changes.refused[path]
-                    name = escape_line(show_path(Path(path)))
-                    return Obstacle(
-                        f"a worker may not change this file:\n  {name}: {reason}", _REMEDIES.get(reason, "")
-                    )
+                    item = f"{escape_line(show_path(Path(path)))}: {reason}"
+                    return Obstacle(f"a worker may not change this file:\n  {item}", _REMEDIES.get(reason, ""))
                 if path := changes.find_conflict():
                     if is_misspelled(path):
                         return Obstacle(*NOTICES.describe_difference(Kind.SPELLING, show_path(Path(path))))
