@@ -10,7 +10,6 @@ from typing import Final
 from swarm.content.environment import Kind
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.errors import SwarmError
-from swarm.formatting.terminal import wrap_notice as wrap_notice  # noqa: PLC0414 -- recorder and losses import it
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []

@@ -635,7 +635,9 @@ def _measure_observation(observation: tuple[str, str]) -> int:
 
 
 def _is_provided(kind: Kind, name: str) -> bool:
-    """Return whether a later finder has provided a module."""
+    """Return whether a later finder has provided a module, or a compiled one has loaded on a later attempt."""
+    if kind is Kind.EXTENSION:
+        return isinstance(getattr(sys.modules.get(name), "__loader__", None), ExtensionFileLoader)
     return kind is Kind.MODULE and sys.modules.get(name) is not None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import NOTICES
 
 __all__: list[str] = []
 
@@ -43,4 +43,4 @@ def describe_repetition(generator: str) -> str:
 
 def describe_loss(writer: str, reader: str, name: str) -> str:
     difference = f"Results may differ: {reader}() reads {name}, but the reused calls of {writer}() have not set it."
-    return f"{wrap_notice(difference)}\nTo repeat all calls, run the program without --resume."
+    return f"{difference}\nTo repeat all calls, run the program without --resume."

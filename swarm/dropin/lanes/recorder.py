@@ -7,7 +7,6 @@ import hashlib
 import math
 import os
 import sys
-import textwrap
 import time
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
@@ -19,7 +18,7 @@ from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.losses import Losses, describe_repetition
-from swarm.dropin.notices import NOTICES, wrap_notice
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
@@ -56,7 +55,7 @@ def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
             )
             if _program.runs.journal.follows_unfinished:
                 NOTICES.add(
-                    "The previous run did not finish. To reuse its results, press Ctrl-C now, and\n"
+                    "The previous run did not finish. To reuse its results, press Ctrl-C now, and "
                     "use swarm python --resume, or resume=True."
                 )
         runs: Runs = _program.runs
@@ -71,7 +70,7 @@ def explain(reason: str, function: str | None = None) -> None:
     """Give the first reason why a function's results, or any results, are not reused."""
     _program.is_explained = True
     subject = "No results are reused" if function is None else f"Calls of {function}() run again"
-    NOTICES.add(textwrap.fill(f"{subject}, because {reason}.", 79, break_long_words=False), key=subject)
+    NOTICES.add(f"{subject}, because {reason}.", key=subject)
 
 
 def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
@@ -90,7 +89,7 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
         total = number_of(_program.submitted, "result", grouped=True)
         if is_early:
             total += " so far"
-        NOTICES.add(wrap_notice(f"Reusing {_program.reused:,} of {total}; {changes}."))
+        NOTICES.add(f"Reusing {_program.reused:,} of {total}; {changes}.")
     elif causes:
         explain(changes, causes[names[0]])
 

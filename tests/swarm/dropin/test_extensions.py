@@ -41,14 +41,15 @@ observer = Observer(pathlib.Path("bundle/code").absolute(), view)
 observer.install()
 import markupsafe._speedups
 observed = load()
+{}
 print(json.dumps([plain, observed, [observer.report(has_failed=False).observations for _ in range(2)]]))
 """
 
 
-def observe(directory):
+def observe(directory, statements=""):
     """Return the traceback of a failed import without and with the observer, and the modules in two reports."""
     write_files(directory, {"fast/__init__.py": "", f"fast/{COMPILED.name}": "not a library"})
-    command = [sys.executable, "-c", PROGRAM]
+    command = [sys.executable, "-c", PROGRAM.format(statements)]
     output = subprocess.check_output(command, cwd=directory, env={**os.environ, "TMPDIR": str(directory)})
     plain, observed, reports = json.loads(output)
     return plain, observed, [[name for kind, name in report if kind == Kind.EXTENSION] for report in reports]
@@ -59,6 +60,11 @@ def test_a_worker_names_the_module_in_every_report_and_keeps_its_traceback(tmp_p
     assert "ImportError" in plain
     assert observed == plain
     assert reports == [["fast._speedups"]] * 2  # a later call may use the cached substitute
+
+
+def test_a_worker_does_not_name_a_module_that_loads_on_a_second_attempt(tmp_path):
+    repair = "import shutil; shutil.copy(markupsafe._speedups.__file__, 'fast'); assert not load()"
+    assert observe(tmp_path, repair)[2] == [[], []]
 
 
 @pytest.fixture
