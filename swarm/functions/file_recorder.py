@@ -9,7 +9,6 @@ from __future__ import annotations
 import abc
 import functools
 import importlib
-import itertools
 import os
 import posix  # the functions of os are wrapped
 import re
@@ -161,14 +160,19 @@ class FileRecorder(abc.ABC):
             file = os.readlink(f"/proc/self/fd/{file}")
         elif directory is not None:
             file = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), os.fsdecode(file))
-        if (path := self._find_path(os.fsdecode(file), is_opened=False)) is None:
-            return
-        frames = itertools.takewhile(lambda frame: get_package(frame) in _PATH_MODULES, iter_frames())
-        *_, function = ("stat", *(frame.f_code.co_name for frame in frames))
+        function = "stat"
+        for frame in iter_frames():
+            if get_package(frame) not in _PATH_MODULES:
+                break
+            function = frame.f_code.co_name
         if function in _PREPARING_FUNCTIONS:
-            self._add_use(Use.WRITTEN, path)
+            self._note_use(Use.WRITTEN, os.fsdecode(file))
         else:
-            self._add_use(Use.STATUS if has_status and function in _STATUS_FUNCTIONS else Use.READ, path)
+            self._note_use(Use.STATUS if has_status and function in _STATUS_FUNCTIONS else Use.READ, os.fsdecode(file))
+
+    def _note_use(self, use: Use, file: str) -> None:
+        if path := self._find_path(file, is_opened=False):
+            self._add_use(use, path)
 
     def _on_audited(self, name: str, /, *args: Any, **options: Any) -> None:
         if event := describe_call(name, args, options):

@@ -268,6 +268,22 @@ print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "
         assert (done.stdout, "Reused" in done.stderr) == (f"{expected}\n", name == "other"), done.stderr
 
 
+def test_the_pool_names_a_changed_file_that_only_a_subprocess_has_opened(caller):
+    source = """
+import os, pathlib, swarm
+def read(name):
+    return open(name).read() + os.popen("cat setting?.ini").read()
+print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
+pathlib.Path("report").write_text("done")
+"""
+    command = ("env", "-C", "unseen", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
+    write_files(caller.home / "unseen", {"1.txt": "a", "settings.ini": "0"})
+    caller.run(*command)
+    write_files(caller.home / "unseen", {"2.txt": "b", "settings.ini": "1", ".git/index": "", "other.py": ""})
+    assert "depend on them:\n  settings.ini\nIf that" in caller.run(*command).stderr
+    assert "depend on them" not in caller.run(*command).stderr
+
+
 def test_an_input_that_the_program_has_overwritten_has_changed(caller):
     source = """
 import multiprocessing, pathlib

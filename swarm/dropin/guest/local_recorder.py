@@ -138,7 +138,7 @@ class LocalRecorder(FileRecorder):
             if args in self._noted:
                 self._budget.spend(EVENT_S)
             else:
-                self._observe(self._note_open, args)
+                self._observe(self._note_new, args, super().note_event, event, args)
 
     def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
         if self._index is None or (thread := get_ident()) in self._busy:
@@ -152,11 +152,15 @@ class LocalRecorder(FileRecorder):
             self._busy.discard(thread)
             self._budget.spend(monotonic() - started_at + EVENT_S)
 
-    def _note_open(self, args: tuple[Any, ...]) -> None:
+    def _note_use(self, use: Use, file: str) -> None:
+        if use is not Use.WRITTEN and (use, file) not in self._noted:
+            self._note_new((use, file), super()._note_use, use, file)
+
+    def _note_new(self, key: object, method: Callable[..., None], *args: Any) -> None:
         misses = self.observations.misses
-        super().note_event("open", args)
+        method(*args)
         if self.observations.misses == misses:  # a missing file may appear, and be gone again before the next run
-            self._noted.add(args)
+            self._noted.add(key)
 
     def _on_variable(self, _variables: object, key: str | bytes) -> None:
         if key in self._noted:
@@ -200,7 +204,7 @@ class LocalRecorder(FileRecorder):
             self._add_output(path, is_appended=is_appended)
 
     def _add_use(self, use: Use, path: str) -> None:
-        if use is Use.WRITTEN or path == UNSEEN or path in self._overwritten or self._budget.is_spent:
+        if path == UNSEEN or path in self._overwritten or self._budget.is_spent:
             return
         directory = path.removesuffix(MEMBERS)
         if use is Use.LISTED:

@@ -66,6 +66,12 @@ class Journal:
         offset, size_bytes = self._values[task]
         return os.pread(self._descriptor, size_bytes, offset)  # closing another descriptor would release the lock
 
+    def iter_records(self) -> Iterator[Record]:
+        """Yield the records of all runs, including those that other processes have added to this one."""
+        with contextlib.suppress(OSError), open(self._descriptor, "rb", closefd=False) as file:
+            file.seek(0)
+            yield from read_records(file)
+
     def mark(self, *, is_finished: bool) -> None:
         if self.path is not None:
             with contextlib.suppress(OSError):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import itertools
 import math
 import os
 import sys
@@ -115,11 +114,6 @@ class LocalTasks:
         if task in self._tasks and (not has_existed or self._has_grown(path, run)):
             return True
         return self._is_intact(path, run)
-
-    def list_paths(self) -> set[bytes]:
-        """Return the paths that the tasks are known to have read or written."""
-        own = (one for record, _, _ in self._tasks.values() for read in record.own.values() for one in read)
-        return {one.name for one in itertools.chain(own, *self._read.values())}.union(self.outputs)
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks

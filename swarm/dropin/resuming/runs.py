@@ -34,7 +34,7 @@ from swarm.dropin.resuming.records import (
     Witnessed,
     is_own_task,
 )
-from swarm.dropin.resuming.unseen import iter_changed
+from swarm.dropin.resuming.unseen import iter_changed, iter_recorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
@@ -135,7 +135,7 @@ class Runs:
         """Return the files in the working directory that were changed between the runs, and that nothing compares."""
         paths = set(iter_changed(os.fsencode(_DIRECTORY), self.journal.written_ns, STARTED_NS))
         if paths:
-            paths -= self.local_tasks.list_paths()
+            paths.difference_update(iter_recorded(self.journal.iter_records()))
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
 
     def _load(self, packages: Mapping[str, str]) -> None:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import os
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from swarm.content.file_uses import Use, build_key
+from swarm.dropin.resuming.records import Record, Witnessed
 
 __all__: list[str] = []
 
@@ -46,6 +48,14 @@ class FileKinds:
 
 def _find_kind(path: bytes) -> tuple[bytes, bytes]:
     return os.path.dirname(path), os.path.splitext(path)[1]
+
+
+def iter_recorded(records: Iterable[Record]) -> Iterator[bytes]:
+    """Yield the paths that local tasks are known to have read or written."""
+    for record in records:
+        if isinstance(record, Witnessed):
+            yield from record.written
+            yield from (one.name for one in itertools.chain(record.read, *record.own.values()))
 
 
 def iter_changed(directory: bytes, start_ns: int, end_ns: int) -> Iterator[bytes]:
