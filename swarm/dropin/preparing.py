@@ -6,6 +6,7 @@ costs some microseconds, so calls that are hardly longer are pickled together in
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import functools
@@ -16,6 +17,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from cachetools import LRUCache
+
 from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
@@ -25,11 +28,15 @@ from swarm.dropin.lanes.inheritance import Inheritance
 from swarm.dropin.lanes.names import name_function, unwrap_partial
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.notices import NOTICES, add_caveat, explain_stay
 from swarm.dropin.pickles.copies import Copies
+from swarm.dropin.pickles.effects import changes_when_used
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.pickles.reducers import reduce_argument
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.shared_arguments import MAX_MEMBERS, Change, describe_shape, find_change, list_shared
+from swarm.dropin.placement import Placement
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.variables import list_variables
@@ -47,8 +54,10 @@ _GENERATORS: Final = (b"\x8c\x06random", b"numpy.random")
 #: The packages whose objects calls take as plain input.
 _DATA_PACKAGES: Final = frozenset({"argparse", "builtins", "datetime", "numpy", "pandas", "pathlib", "scipy", "types"})
 #: Only this much of a shared argument is examined.
-_MAX_MEMBERS: Final = 50
 _MAX_DEPTH: Final = 2
+#: This many calls of a map's first chunk show what its calls share.
+_SAMPLE_CALLS: Final = 50
+_MAX_SHAPES: Final = 64
 
 
 class Piece(NamedTuple):
@@ -88,6 +97,8 @@ class Preparer:
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._tracker: Tracker | None = None
+        #: A sampler makes thousands of short maps, so their source is searched once for each shape of a call.
+        self._changes: Final[LRUCache[object, Change | None]] = LRUCache(_MAX_SHAPES)
         self.begin(program)
 
     def begin(self, program: Globals) -> None:
@@ -102,13 +113,12 @@ class Preparer:
 
         A standard pool gives them one copy of their function and arguments, so a call can leave state for the next.
         """
+        is_timed = chunk.function is None and not series.has_chunksize  # joblib's batches differ in each run
+        if series.is_divisible is None and len(chunk.items) > 1 and series.has_chunks and not is_timed:
+            self._examine(chunk, series)
         if series.has_chunksize or self._pool.processes.max_calls_per_child is not None:  # workers count tasks
             return False
-        if series.is_divisible is None:
-            if len(chunk.items) == 1 or chunk.function is None or not series.has_chunks:
-                return True
-            series.is_divisible = not self._pool.placement.starts_here or self._is_stateless(chunk, series)
-        return series.is_divisible
+        return series.is_divisible is not False
 
     def prepare(self, piece: Piece, sender: Sender | None, held_bytes: int) -> tuple[list[Call], dict[int, Exception]]:
         """Return a piece's calls, and the errors of those that cannot be pickled. Without a sender, they start here.
@@ -124,13 +134,16 @@ class Preparer:
         is_fixed = not self.is_divisible(piece.chunk, series)
         is_alone = self._is_metered and not series.has_chunksize
         sent = None if sender is None else sender.remote_state
+        shared = _select_shared(piece.chunk, series)
+        is_staying = sender is None and not self._pool.placement.starts_here
+        is_staying |= series.change is not None and series.change.is_returned and self._pool.placement.falls_back
         calls = []
         failures = {}
         for offset in range(len(piece.chunk.items)):
             try:
                 invocation = piece.chunk.get_invocation(offset)
                 with self.program.lock:
-                    parts, data = pickler.dumps(*invocation)
+                    parts, data = pickler.dumps(*invocation, shared)
             except NeedsThisMachine:
                 raise
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
@@ -154,11 +167,14 @@ class Preparer:
                 is_alone,
                 len(data) + size_bytes,
                 series.key,
-                is_staying=sender is None and not self._pool.placement.starts_here,
+                is_staying=is_staying,
                 original=invocation if self._own.uses_loky else None,
+                copied=pickler.copied,
+                change=series.change,
+                place=offset,
             )
             calls.append(call)
-            self._inheritance.identify(call, invocation[0], sent)
+            self._inheritance.identify(call, invocation, sent)
         if series.count:  # the first call also pays for the search for globals
             series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
         return calls, failures
@@ -194,11 +210,48 @@ class Preparer:
             series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reducer)
         return series.pickler
 
+    def _examine(self, chunk: Chunk, series: Series) -> None:
+        """Find out from a map's first chunk whether its calls can leave state for each other."""
+        if chunk.is_starred and changes_when_used(chunk.items[0]):  # an iterator yields its arguments only once
+            series.is_divisible = False
+            return
+        shared = []
+        with contextlib.suppress(Exception):  # the program's objects may raise anything
+            shared = list_shared(chunk.items[:_SAMPLE_CALLS])
+            series.change = self._find_change(chunk, shared)
+        series.has_objects = self._pool.placement.starts_here and not all(map(_is_data, shared))
+        if series.change is not None or series.has_objects:
+            series.is_divisible = False
+        elif self._pool.placement.starts_here and not series.has_chunksize:
+            series.is_divisible = self._is_stateless(chunk, series)
+        else:
+            series.is_divisible = True
+        if series.change is not None and series.change.is_returned:
+            self._report_returned(name_function(chunk.get_function()), series.change.name)
+
+    def _find_change(self, chunk: Chunk, shared: list[object]) -> Change | None:
+        function, args, kwargs = chunk.get_invocation(0)
+        if not shared and is_definition(function):
+            return None
+        shape = describe_shape([function, *args, kwargs]), describe_shape(shared)
+        if shape not in self._changes:
+            self._changes[shape] = find_change(function, args, kwargs, [function, *shared])
+        return self._changes[shape]
+
+    def _report_returned(self, function: str, name: str) -> None:
+        """Explain calls whose results are one object in a standard pool. A worker copies each result at once."""
+        difference = f"changes and returns {name}, which the calls of a chunk share"
+        remedy = "Give each call its own copy."
+        if self._pool.placement.falls_back:
+            NOTICES.add(explain_stay(f"{function}()", f"it {difference}", remedy))
+        elif self._pool.placement is not Placement.HERE:
+            add_caveat(f"{function}() {difference}.", remedy)
+
     def _is_stateless(self, chunk: Chunk, series: Series) -> bool:
         function = unwrap_partial(chunk.function)
         if not (is_definition(function) or inspect.ismethoddescriptor(function) or type(function).__name__ == "ufunc"):
             return False
-        if not all(map(_is_data, _list_shared(chunk))):
+        if not all(map(_is_data, _list_bound(chunk.function))):
             return False
         try:
             with self.program.lock:
@@ -284,20 +337,23 @@ class Preparer:
         self._contexts.clear()
 
 
-def _list_shared(chunk: Chunk) -> Iterator[object]:
-    """Yield the arguments that a ``partial`` has bound, and those that the first two calls have in common."""
-    function = chunk.function
+def _select_shared(chunk: Chunk, series: Series) -> list[object]:
+    """Return the arguments of which a chunk's calls need one copy. No call can tell if the others are copied."""
+    if series.change is not None:
+        return list_shared(chunk.items)
+    return [one for one in list_shared(chunk.items) if not _is_data(one)] if series.has_objects else []
+
+
+def _list_bound(function: object) -> Iterator[object]:
     while isinstance(function, functools.partial):
         yield from (*function.args, *function.keywords.values())
         function = function.func
-    first, second = (_list_members(item) or [item] for item in chunk.items[:2])
-    yield from (one for one, other in zip(first, second, strict=False) if one is other)
 
 
 def _list_members(value: object) -> list[object]:
     if type(value) is dict:
-        return list(itertools.islice(value.values(), _MAX_MEMBERS))
-    return list(value[:_MAX_MEMBERS]) if isinstance(value, tuple | list) else []
+        return list(itertools.islice(value.values(), MAX_MEMBERS))
+    return list(value[:MAX_MEMBERS]) if isinstance(value, tuple | list) else []
 
 
 def _is_data(value: object, depth: int = 0) -> bool:

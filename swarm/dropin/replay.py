@@ -5,9 +5,10 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import itertools
 import pickle
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.dropin.files.tracking import LOCK
@@ -99,6 +100,8 @@ class Replay:
         unfinished = []
         try:
             running = set() if self._earlier is None else self._earlier.list_running()
+            for chunk in _list_dependent(calls):
+                self._keep_whole(chunk)
             while calls and not self._scheduler.is_terminated:
                 call = calls[0]  # after an error, it goes to the scheduler with the others
                 read = self._find_result(call) if call.is_wanted else None
@@ -117,20 +120,40 @@ class Replay:
             self._scheduler.add([*unfinished, *calls])
         return adopted
 
+    def _keep_whole(self, chunk: Sequence[Call]) -> None:
+        """Reuse the calls of a chunk only if one task has finished all of them, in the same order."""
+        finished = [[one for one in call.attempts if callable(self._find(call, one))] for call in chunk]
+        if not any(finished):
+            return
+        tasks = set.intersection(
+            *({one.task for one in attempts if one.place == place} for place, attempts in enumerate(finished))
+        )
+        for call in chunk:
+            if not tasks:
+                self._give_up(call, "they change an argument that they share with a call that is not reused")
+            call.attempts = [one for one in call.attempts if one.task in tasks]
+
     def _find_result(self, call: Call) -> Reader | None:
         reason = None
         for attempt in call.attempts:
-            found = self._find_own(attempt) if is_own_task(attempt.task) else self._find_sent(call, attempt)
+            found = self._find(call, attempt)
             if callable(found):
                 self._recorder.losses.note_reused(call.context.name)
                 return functools.partial(self._read, attempt, found)
             reason = found or reason
+        self._give_up(call, reason)
+        return None
+
+    def _give_up(self, call: Call, reason: str | None) -> None:
+        """Note that a call runs again. It needs no reason if it had not finished."""
         if reason is not None:
             explain(reason, call.context.name)
             with LOCK:
                 self._recorder.runs.history.set_repeated(call.id, is_repeated=False)
         self._recorder.warn_of_appends(call.attempts)
-        return None
+
+    def _find(self, call: Call, attempt: Attempt) -> Reader | str | None:
+        return self._find_own(attempt) if is_own_task(attempt.task) else self._find_sent(call, attempt)
 
     def _find_own(self, attempt: Attempt) -> Reader | str | None:
         """Return the reader of a result of the own lane, or else the reason why there is none, if it had finished."""
@@ -172,3 +195,9 @@ class Replay:
         outcome = read()
         count_reused()
         return outcome
+
+
+def _list_dependent(calls: Iterable[Call]) -> list[list[Call]]:
+    """Return the chunks in which each call builds on those before it."""
+    chunks = itertools.groupby((call for call in calls if call.change), lambda call: call.chunk)
+    return [list(chunk) for _, chunk in chunks]

@@ -21,6 +21,7 @@ from swarm.dropin.groups import Pace, can_join, take_group, take_last_group, tak
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.counts import MapCount, Work
+from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.pool.futures import contain_callback_errors
 
@@ -377,6 +378,13 @@ class Scheduler:
 
     def _start(self, lane: Lane, group: Group, endings: _Endings) -> None:
         self._lanes[lane][group] = None
+        first = group.calls[0]
+        if first.change is not None and first.place:
+            add_caveat(
+                f"{group.name}() changes {first.change.name}, which the calls of a chunk share, "
+                "but some of them have run separately.",
+                "Give each call its own copy.",
+            )
         finish: Finish = functools.partial(self._finish, lane, group)
         if lane is self._own and self._workers is not None:
             finish = self._workers.watch(group, finish)

@@ -107,6 +107,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     ("name", "runs_on_workers"),
     [
         ("alarm", True),
+        ("chunk_arguments", True),
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),

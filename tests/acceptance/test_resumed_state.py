@@ -12,6 +12,12 @@ from tests.package_index import write_files
 LIBRARIES = {
     "site-packages/physics.py": """
 G = 9.81
+MASS = 1
+UNITS = {"length": "m"}
+_steps = 1
+def set_steps(count):
+    global _steps
+    _steps = count
 OPTIONS = {"dpi": 100, "backend": object()}
 figures = {}
 _precision = 3
@@ -39,15 +45,32 @@ def set_up(value):
     global FACTOR
     FACTOR = value
 
-def compute(_):
+def weigh(value):
+    physics.MASS = value
+
+def be_strict(action):
+    warnings.filterwarnings(action, category=RuntimeWarning)
+
+def be_quiet(level):
+    logging.getLogger("lab").setLevel(level)
+
+def start(unit):
+    physics.UNITS["length"] = unit
+
+def find_action(category):
     try:
-        warnings.warn("careful")
-        action = "ignore"
-    except UserWarning:
-        action = "error"
+        warnings.warn("careful", category)
+    except category:
+        return "error"
+    return "ignore"
+
+def compute(_):
+    action = find_action(UserWarning)
+    left = [physics.MASS, physics._steps, find_action(RuntimeWarning), logging.getLogger("lab").level]
     conda = subprocess.getoutput("cd $(echo conda)/conda-meta; ls ffmpeg*")
     level = logging.getLogger().getEffectiveLevel()
-    return [physics.G, physics.OPTIONS["dpi"], physics._precision, action, level, FACTOR, conda], os.urandom(8).hex()
+    found = [physics.G, physics.OPTIONS["dpi"], physics._precision, action, level, FACTOR, conda]
+    return [*found, *left, physics.UNITS["length"]], os.urandom(8).hex()
 
 if {constant} != 9.81:
     physics.G = {constant}
@@ -55,8 +78,12 @@ physics.OPTIONS.update(dpi={option})
 physics.set_precision({setter})
 warnings.simplefilter({filter!r})
 logging.basicConfig(level={level})
-with multiprocessing.get_context("fork").Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1, start, [{initializer!r}]) as pool:
     pool.apply(set_up, [{earlier_call}])
+    pool.apply(weigh, [{earlier_constant}])
+    pool.apply(physics.set_steps, [{earlier_setter}])
+    pool.apply(be_strict, [{earlier_filter!r}])
+    pool.apply(be_quiet, [{earlier_level}])
     print(json.dumps(pool.map(compute, range(2))))
 """
 EDITS = {
@@ -67,6 +94,11 @@ EDITS = {
     "level": (30, 20),
     "earlier_call": (10, 20),
     "conda": ("ffmpeg-6.1-h0_0.json", "ffmpeg-7.0-h0_0.json"),
+    "earlier_constant": (2, 3),
+    "earlier_setter": (4, 5),
+    "earlier_filter": ("ignore", "error"),
+    "earlier_level": (10, 40),
+    "initializer": ("km", "mile"),
 }
 #: These change nothing that calls can see.
 IDLE_EDITS = ("import noisy; noisy.COLOR = 1", "physics.plot(); physics.figures.clear(); physics.G = 9.81")
@@ -99,6 +131,53 @@ def test_only_an_edit_that_calls_can_see_repeats_them(user):
         assert (marks == earlier) == (edit in IDLE_EDITS), (edit, done.stderr)
         assert "may" not in done.stderr
         earlier = marks
+
+
+STAGES = """
+import multiprocessing, os, sys, warnings
+sys.path.append(sys.path[0] + "/site-packages")
+import physics
+def draw(number):
+    warnings.filterwarnings("ignore")
+    physics.OPTIONS.update(dpi=300)
+    physics.set_precision(number)
+    physics.plot()
+def count(_):
+    return os.getpid()
+def draw_again(digits):
+    physics.OPTIONS.update(dpi=72)
+    physics.set_precision(digits)
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(draw, range({}))
+    pool.map(count, range(3))
+    pool.map(draw_again, range(3))
+"""
+
+
+def test_calls_that_set_an_option_for_themselves_are_reused(user):
+    assert user.run(STAGES.format(2), "--resume").returncode == 0
+    messages = user.run(STAGES.format(3), "--resume").stderr
+    assert "Reused the results of 8 of 9 calls" in messages
+    assert "may" not in messages
+
+
+CHUNKS = """
+import multiprocessing
+def add(number, seen):
+    seen.append(number)
+    return sum(seen)
+seen = []
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(pool.starmap(add, [(number, seen) for number in {}], chunksize=3))
+"""
+
+
+def test_a_chunk_whose_calls_change_a_shared_argument_is_reused_as_a_whole(user):
+    assert user.run(CHUNKS.format([1, 2, 3, 4, 5, 6]), "--resume").stdout == "[1, 3, 6, 4, 9, 15]\n"
+    done = user.run(CHUNKS.format([1, 2, 3, 4, 0, 6]), "--resume")
+    assert done.stdout == "[1, 3, 6, 4, 4, 10]\n"
+    assert "Reused the results of 3 of 6 calls" in done.stderr
+    assert "may" not in done.stderr
 
 
 SEEDS = """

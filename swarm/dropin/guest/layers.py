@@ -84,13 +84,13 @@ class CallReader:
         self._loaded: Final[list[_Part]] = []
 
     def load(self, chunk: int, positions: Sequence[int], data: bytes) -> tuple[Any, ...]:
-        """Return a call's function, scope and arguments."""
+        """Return a call's function, scope and arguments. A part with a negative position is always loaded again."""
         loaded = self._loaded
         if chunk != self._chunk:
             self._chunk = chunk
             loaded.clear()
         for count, position in enumerate((0, *positions)):
-            if count == len(loaded) or loaded[count].source is not self._parts[position]:
+            if position < 0 or count == len(loaded) or loaded[count].source is not self._parts[position]:
                 loaded[count:] = [_Part(self._parts[position], loaded[:count])]
         return *loaded[0].value, *_Part(data, loaded).value
 

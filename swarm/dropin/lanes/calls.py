@@ -15,6 +15,7 @@ import attrs
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import CallPickler, Part
+from swarm.dropin.pickles.shared_arguments import Change
 from swarm.dropin.resuming.runs import Attempt
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
 
@@ -36,6 +37,8 @@ class Series:
         count: The number of calls that have been submitted.
         costs_s: The time that preparing one has taken, in each of the last pieces.
         is_divisible: See ``Preparer.is_divisible``. It is None until that is known.
+        change: A change that its calls make to an object that those of a chunk share.
+        has_objects: They may share an object whose methods cannot be examined.
         key: Identifies it. A lone call has None.
     """
 
@@ -46,6 +49,8 @@ class Series:
     count: int = 0
     costs_s: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=2))
     is_divisible: bool | None = None
+    change: Change | None = None
+    has_objects: bool = False
     pickler: CallPickler | None = None
     key: object = attrs.field(factory=object)
 
@@ -182,6 +187,9 @@ class Call:
         count: The number of the program's calls.
         is_staying: Only the own lane may run it.
         original: Its objects, if loky pickles them.
+        copied: The indexes of those ``parts`` that it must not share with the call before it.
+        change: See ``Series``. Its result then depends on the earlier calls of its chunk.
+        place: Its index in its piece, which is its whole chunk if it has a ``change``.
     """
 
     context: Context
@@ -203,6 +211,9 @@ class Call:
     count: int = 1
     is_staying: bool = False
     original: Invocation | Chunk | None = None
+    copied: tuple[int, ...] = ()
+    change: Change | None = None
+    place: int = 0
 
     @property
     def is_prepared(self) -> bool:
@@ -249,4 +260,7 @@ def index_parts(function: Part, calls: Sequence[Call]) -> tuple[list[Part], list
     rows = [
         (call.chunk, [positions.setdefault(part, len(positions)) for part in call.parts], call.data) for call in calls
     ]
+    for call, (_, row, _) in zip(calls, rows, strict=True):
+        for index in call.copied:
+            row[index] -= len(positions)  # for a worker of 0.4.0, that is the same part
     return list(positions), rows

@@ -10,22 +10,27 @@ import functools
 import hashlib
 import itertools
 import os
+import sys
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
-from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.encoding.pickling import MAIN, is_definition
+from swarm.dropin.guest.own import Invocation
 from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.fingerprints import read_seeded_state
+from swarm.dropin.lanes.fingerprints import list_imported, read_seeded_state
 from swarm.dropin.lanes.losses import describe_loss, describe_repetition
 from swarm.dropin.lanes.names import unwrap_partial
 from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.lanes.recorder import digest_value
-from swarm.dropin.lanes.settings import DIGEST_BYTES, find_difference, record_settings
+from swarm.dropin.lanes.settings import DIGEST_BYTES, LIBRARIES, find_difference, record_settings
+from swarm.dropin.loading import load
+from swarm.dropin.pickles.call_settings import Setting, list_settings
 from swarm.dropin.pickles.effects import Effects, find_seeded
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
+from swarm.dropin.pickles.shared_arguments import list_objects
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.resuming.records import Prepares, Settings
@@ -34,23 +39,40 @@ from swarm.dropin.resuming.runs import Attempt
 __all__: list[str] = []
 
 
+class _Source(NamedTuple):
+    """A global or a setting that one function leaves for another.
+
+    Attributes:
+        is_needed: The calls that set it must run in every run. Otherwise, they only set it for themselves.
+    """
+
+    name: str
+    is_needed: bool = True
+
+
 @attrs.define(eq=False)
 class _Function:
     """A function of a pool's calls.
 
     Attributes:
         key: Its key in ``State.called``.
+        objects: The functions in its first call, and the types of the other objects.
         history: The digest of its calls so far.
         is_reused: Some of those may not have run.
-        sources: The functions that set what it reads, each with such a global.
+        sources: The functions that set what it reads.
+        settings: Those that it leaves in its process, once another function could need them.
+        libraries: The modules of the libraries that it uses, once another function has settings.
     """
 
     name: str
     key: object
+    objects: list[object]
     history: bytes = b""
     is_reused: bool = False
     effects: Effects | None = None
-    sources: dict[_Function, str] = attrs.field(factory=dict)
+    sources: dict[_Function, _Source] = attrs.field(factory=dict)
+    settings: list[Setting] | None = None
+    libraries: set[str] | None = None
 
 
 class Inheritance:
@@ -64,19 +86,20 @@ class Inheritance:
         self._is_loky: Final = pool.processes.context is None
         self._is_serial: Final = pool.processes.max_workers == 1
         self._functions: Final[dict[object, _Function]] = {}
-        self._preparing: Final[set[_Function]] = set()
+        #: Each function that has had a call after one of its sources, with that source.
+        self._followers: Final[set[tuple[_Function, _Function]]] = set()
         self._settings = Settings(b"", {}, b"")
         self._measure: tuple[int, bool] | None = None
         #: The difference from the settings of earlier runs, by their digest.
         self._differences: Final[dict[bytes, str | None]] = {}
 
-    def identify(self, call: Call, callee: object, sent: State | None) -> None:
+    def identify(self, call: Call, invocation: Invocation, sent: State | None) -> None:
         """Give a call its key, and those of its attempts that had the same state.
 
         ``sent`` is the state of other machines, if the call is for them. Its key then has the settings of libraries.
         """
         with self._program.lock:
-            function = self._find_function(call.context.name, callee)
+            function = self._find_function(call.context.name, invocation)
             self._update_settings(sent)
         call.state = self._settings.digest + self._digest_sources(function)
         self._pool.recorder.identify(call, functools.partial(self._find_objection, call, function))
@@ -100,15 +123,19 @@ class Inheritance:
     def _digest_sources(self, function: _Function) -> bytes:
         """Return the digest of the earlier calls whose state a function's next call reads, if there are any."""
         histories = []
-        for source, name in function.sources.items():
-            if source is function:
-                histories.append(source.history)
-            elif source.history:
-                if source not in self._preparing:
-                    self._preparing.add(source)
+        for source, (name, is_needed) in function.sources.items():
+            if not (source.history or source is function):
+                continue
+            is_preparing = is_needed and source is not function
+            if (function, source) not in self._followers:
+                self._followers.add((function, source))
+                self._pool.recorder.losses.add(
+                    source.name, function.name, describe_loss(source.name, function.name, name)
+                )
+                if is_preparing:
                     self._runs.journal.add(Prepares(source.name, name))
-                # A result that has lacked the state must not pass for one that had it.
-                histories.append(os.urandom(DIGEST_BYTES) if source.is_reused else source.history)
+            # A result that has lacked the state must not pass for one that had it.
+            histories.append(os.urandom(DIGEST_BYTES) if is_preparing and source.is_reused else source.history)
         return digest_value(histories)[:DIGEST_BYTES] if histories else b""
 
     def _find_objection(self, call: Call, function: _Function, attempt: Attempt) -> str | None:
@@ -117,7 +144,8 @@ class Inheritance:
         if attempt.state in (b"", call.state):
             return None
         if attempt.state[DIGEST_BYTES:] != call.state[DIGEST_BYTES:]:
-            return f"the earlier calls that set {min(function.sources.values(), default='their globals')} have changed"
+            name = min((source.name for source in function.sources.values()), default="their globals")
+            return f"the earlier calls that set {name} have changed"
         digest = attempt.state[:DIGEST_BYTES]
         if digest not in self._runs.settings:
             return "the previous run ended before it had recorded the settings of libraries"
@@ -125,10 +153,14 @@ class Inheritance:
             self._differences[digest] = find_difference(self._runs.settings[digest], self._settings, self._program)
         return self._differences[digest] and f"{self._differences[digest]} has changed"
 
-    def _find_function(self, name: str, callee: object) -> _Function:
+    def _find_function(self, name: str, invocation: Invocation) -> _Function:
+        callee, args, kwargs = invocation
         key = self._program.state.add_called(callee)
         if key not in self._functions:
-            self._functions[key] = _Function(name, key)
+            function = self._functions[key] = _Function(name, key, [])
+            with contextlib.suppress(Exception):  # as below
+                objects = () if self._is_loky else list_objects([callee, *args, kwargs])
+                function.objects += {one if is_definition(one) else type(one) for one in objects}
             # Reading the source takes time, and most pools have one function and no earlier results.
             is_needed = len(self._functions) > 1 or self._is_serial or self._pool.recorder.is_resumed
             if is_needed and not self._is_loky:
@@ -136,6 +168,7 @@ class Inheritance:
                     effects = {one: self._get_effects(one) for one in self._functions.values()}
                     self._find_sources(effects)
                     self._find_seeded_draws(effects)
+                    self._find_settings(function)
         return self._functions[key]
 
     def _get_effects(self, function: _Function) -> Effects:
@@ -149,8 +182,37 @@ class Inheritance:
             # In several processes, a global that a function also writes can only be a cache.
             read = own.read | own.changed if self._is_serial else own.read - own.assigned - own.changed
             if names := read & (other.assigned | other.changed):
-                name = reader.sources[writer] = str(min(names))
-                self._pool.recorder.losses.add(writer.name, reader.name, describe_loss(writer.name, reader.name, name))
+                reader.sources[writer] = _Source(str(min(names)))
+
+    def _find_settings(self, new: _Function) -> None:
+        """Find the settings that a new function and the others leave for each other."""
+        others = [one for one in self._functions.values() if one is not new]
+        for function in (new, *others) if others else ():
+            if function.settings is None:
+                effects = self._get_effects(function)
+                function.settings = list(list_settings(self._program.state.called[function.key], effects))
+        for other in others:
+            for reader, writer in ((new, other), (other, new)):
+                found = [one for one in writer.settings or () if self._is_affected(reader, one)]
+                if found and writer not in reader.sources:
+                    setting = min(found, key=lambda one: (not one.is_needed, str(one)))
+                    reader.sources[writer] = _Source(str(setting), setting.is_needed)
+
+    def _is_affected(self, function: _Function, setting: Setting) -> bool:
+        """Return whether a function can reach a setting's library, and does not set the same itself."""
+        if any(own.replaces(setting) for own in function.settings or ()):
+            return False
+        if function.libraries is None:
+            function.libraries = self._get_effects(function).libraries.union(
+                *(Effects(one).libraries for one in function.objects)
+            )
+        packages = {module.partition(".")[0].lstrip("_") for module in function.libraries}
+        if setting.package in (*packages, "warnings"):
+            return True
+        if setting.package in sys.stdlib_module_names:
+            return False
+        distributions = [module.distribution for module in list_imported(function.libraries) if module.distribution]
+        return bool(load(LIBRARIES).is_used(self._program.state, distributions, setting.target.module))
 
     def _find_seeded_draws(self, effects: Mapping[_Function, Effects]) -> None:
         """Find the functions that continue the numbers of a generator whose seed is set once."""

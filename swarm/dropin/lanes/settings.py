@@ -32,7 +32,7 @@ from swarm.dropin.resuming.runs import STARTED_NS, Runs
 __all__: list[str] = []
 
 DIGEST_BYTES: Final = 8
-_LIBRARIES: Final = "swarm.dropin.lanes.libraries"
+LIBRARIES: Final = "swarm.dropin.lanes.libraries"
 #: Searching this much source takes about 20 ms.
 _SMALL_PROJECT_BYTES: Final = 40_000
 #: More source is searched once the program has run about ten times as long as that takes.
@@ -129,7 +129,7 @@ def find_difference(old: Settings, new: Settings, program: Globals) -> str | Non
     variables = sorted((one for one in differing if one.module in used), key=str)
     # The statement that named a variable may have been removed, or replaced by one that this search does not find.
     present = _describe(program, [one for one in variables if one not in after], {}) or {}
-    changed = load(_LIBRARIES).find_differing(variables, _index(before), _index(after) | present)
+    changed = load(LIBRARIES).find_differing(variables, _index(before), _index(after) | present)
     return None if changed is None else f"the setting {changed}"
 
 
@@ -137,7 +137,7 @@ def _select_used(modules: set[str], state: State) -> set[str]:
     """Return those of some libraries' modules that calls can reach."""
     packages = _list_packages(state)
     distributions = [module.distribution for module in list_imported(state.modules) if module.distribution]
-    is_used = functools.partial(load(_LIBRARIES).is_used, state, distributions)
+    is_used = functools.partial(load(LIBRARIES).is_used, state, distributions)
     return {module for module in modules if module.partition(".")[0] in packages or is_used(module)}
 
 

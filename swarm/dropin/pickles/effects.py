@@ -31,6 +31,8 @@ class Effects:
         draws: The modules from whose global generators it draws.
         has_seed: It seeds or creates a generator.
         seeded: The modules and globals whose generators it gives a seed that is the same in each run.
+        functions: The function, and those of the program that it names.
+        libraries: The other modules that they name, or whose objects they name.
     """
 
     def __init__(self, function: object) -> None:
@@ -39,17 +41,25 @@ class Effects:
         self.changed: Final[set[Global]] = set()
         self.draws: Final[set[str]] = set()
         self.seeded: Final[set[str]] = set()
+        self.functions: Final[set[FunctionType]] = set()
+        self.libraries: Final[set[str]] = set()
+        self._add_library(function)
         self.has_seed = getattr(function, "__name__", None) in _SEEDING
-        visited = set()
         pending = list(list_functions(function))
         while pending:
             function = pending.pop()
-            if function not in visited and is_own(function.__globals__.get("__name__", "")):
-                visited.add(function)
+            if function not in self.functions and is_own(function.__globals__.get("__name__", "")):
+                self.functions.add(function)
                 for use in list_function_uses(function.__code__):
                     pending += list_functions(self._add(use, function.__globals__))
                     self.changed.update(list_passed_changes(use, function.__globals__))
                 self.seeded.update(_list_seeded(list_function_uses(function.__code__), function.__globals__))
+
+    def _add_library(self, value: object) -> None:
+        """Record the library from which an object comes."""
+        module = getattr(value if is_definition(value) else type(value), "__module__", None)
+        if isinstance(module, str) and not is_own(module):
+            self.libraries.add(module)
 
     def _add(self, use: Use, namespace: Mapping[str, Any]) -> object:
         """Record a use, and return the program's object that it names."""
@@ -62,13 +72,15 @@ class Effects:
         elif generator := find_generator(value):
             self.draws.add(generator)
         if not is_own(module):
+            self.libraries.add(module)
             return None
+        self._add_library(value)
         key = Global(module, path[0])
         if path == ("globals",) and module != MAIN:  # a module of settings may update all of them in that way
             self.changed.update(Global(module, name) for name in list(get_namespace(module)))
         elif use.action is Action.ASSIGN and len(path) == 1:
             self.assigned.add(key)
-        elif use.action in (Action.ASSIGN, Action.CHANGE) or _changes_when_used(value):
+        elif use.action in (Action.ASSIGN, Action.CHANGE) or changes_when_used(value):
             self.changed.add(key)
         elif not is_definition(get_namespace(module).get(path[0], get_namespace("builtins").get(path[0]))):
             self.read.add(key)
@@ -125,5 +137,5 @@ def find_generator(value: Any) -> str | None:
     return None
 
 
-def _changes_when_used(value: object) -> bool:
+def changes_when_used(value: object) -> bool:
     return type(value).__name__ in GENERATOR_TYPES or hasattr(type(value), "__next__")

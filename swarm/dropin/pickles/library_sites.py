@@ -11,7 +11,7 @@ import abc
 import functools
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
@@ -32,7 +32,7 @@ _EXCLUDED: Final = re.compile(
     r"|numpy\.(random|set_printoptions|seterr|seterrcall)|pandas\.(options|set_option)|sklearn\.set_config)\b"
 )
 #: A function with such a name is called only in order to change a setting.
-_SETTER: Final = re.compile(r"(?i:set(?!up|diff|default$)|enable|disable)|use(_|$)")
+SETTER: Final = re.compile(r"(?i:set(?!p$|up|diff|default$)|enable|disable)|use(_|$)")
 _POSSIBLE_SETTER: Final = re.compile(r"(?i)^rc$|config|context|option|limit")
 #: The number of functions through which a setter is followed.
 _MAX_DEPTH: Final = 4
@@ -90,19 +90,23 @@ def list_sites(modules: set[str], is_used: Callable[[str], bool]) -> Iterator[Si
 
     ``is_used`` gets a library's module. Reading source is slow, so most calls are followed only into those it accepts.
     """
+    loaded = [module for module in (MAIN, *sorted(modules)) if "__name__" in get_namespace(module)]
+    return find_sites(((module, use) for module in loaded for use in list_module_uses(module)), is_used)
+
+
+def find_sites(uses: Iterable[tuple[str, Use]], is_used: Callable[[str], bool]) -> Iterator[Site]:
+    """Yield the sites among some uses, each of which follows its module. See ``list_sites``."""
     changes = []
-    for module in (MAIN, *sorted(modules)):
-        namespace = get_namespace(module)
-        for use in list_module_uses(module) if "__name__" in namespace else ():
-            target = Variable(*use.locate(namespace))
-            if not target.path or (use.action is Action.ASSIGN and len(use.path) == 1):
-                continue
-            if use.action is Action.CALL:
-                yield from _list_call_sites(Site(module, use, target, ()), is_used)
-            elif _is_library(target):
-                yield Site(module, use, target, (_normalize(target),))
-            elif is_own(target.module):
-                changes.append(Site(module, use, target, ()))
+    for module, use in uses:
+        target = Variable(*use.locate(get_namespace(module)))
+        if not target.path or (use.action is Action.ASSIGN and len(use.path) == 1):
+            continue
+        if use.action is Action.CALL:
+            yield from _list_call_sites(Site(module, use, target, ()), is_used)
+        elif _is_library(target):
+            yield Site(module, use, target, (_normalize(target),))
+        elif is_own(target.module):
+            changes.append(Site(module, use, target, ()))
     yield from _list_shared(changes)
 
 
@@ -137,12 +141,12 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
         variables += _list_set_variables(function) or _find_getter(target, use)
     if is_registration:
         variables += _list_registries(function)
-    is_setter = use.argument_count is not None and _SETTER.match(name) is not None
+    is_setter = use.argument_count is not None and SETTER.match(name) is not None
     yield site._replace(variables=variables, is_setter=is_setter, is_registration=is_registration)
 
 
 def _has_setter_name(name: str) -> bool:
-    return bool(_SETTER.match(name) or _POSSIBLE_SETTER.search(name))
+    return bool(SETTER.match(name) or _POSSIBLE_SETTER.search(name))
 
 
 def _add_stores(site: Site) -> Site:

@@ -106,9 +106,13 @@ class CallPickler:
 
     Args:
         scope: Returns the context manager within which each call runs.
+
+    Attributes:
+        copied: The indexes of the last call's large arguments that are copies of those of the call before it.
     """
 
     def __init__(self, state: State, parts: Parts, scope: object, reduce_argument: Reducer) -> None:
+        self.copied: tuple[int, ...] = ()
         self._state: Final = state
         self._parts: Final = parts
         self._scope: Final = scope
@@ -116,13 +120,23 @@ class CallPickler:
         #: The parts of the previous call. Each may refer to objects in those before it.
         self._chain: Final[list[_Link]] = []
 
-    def dumps(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Part], bytes]:
-        """Return a call's parts, of which the first is its function, and the pickle of its arguments."""
+    def dumps(
+        self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], shared: Sequence[object] = ()
+    ) -> tuple[list[Part], bytes]:
+        """Return a call's parts, of which the first is its function, and the pickle of its arguments.
+
+        ``shared`` becomes a part at any size, so that the calls of a chunk get one copy of its objects.
+        """
         chain = self._chain
+        earlier = chain[1:]
         if not chain or chain[0].value is not function:
             self._state.add_called(function)
             self._link(0, function, self._pickle((function, self._scope), 0))
         count = 1
+        if shared:
+            if len(chain) == 1 or chain[1].value is not shared:
+                self._link(1, shared, self._pickle(shared, 1))
+            count += 1
         if are_plain(args, kwargs):
             data = pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL)
         else:
@@ -136,6 +150,7 @@ class CallPickler:
             while len(data := (pickled := self._pickle(arguments, count)).data) > MAX_INLINE_PART_BYTES:
                 self._link(count, arguments, pickled)
                 count += 1
+        self.copied = _list_copied(earlier, chain[1:count]) if earlier else ()
         return [link.part for link in chain[:count]], data
 
     def forget(self) -> None:
@@ -148,6 +163,11 @@ class CallPickler:
 
     def _link(self, position: int, value: object, pickled: Pickled) -> None:
         self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data))]
+
+
+def _list_copied(earlier: Sequence[_Link], later: Sequence[_Link]) -> tuple[int, ...]:
+    pairs = enumerate(zip(earlier, later, strict=False))
+    return tuple(index for index, (old, new) in pairs if old.part is new.part and old.value is not new.value)
 
 
 def are_plain(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:

@@ -117,7 +117,7 @@ def list_function_uses(code: CodeType) -> list[Use]:
 def list_all_uses(code: CodeType) -> list[Use]:
     """Return a function's uses, including those of its parameters and other local names."""
     uses: list[Use] = []
-    for node in _index_functions(code.co_filename).get(code.co_firstlineno, ()):
+    for node in list_definitions(code):
         nodes = list(ast.walk(node))
         declared = {name for one in nodes if isinstance(one, ast.Global) for name in one.names}
         reader = _Reader(_list_imports(nodes), "", _list_locals(code) - declared)
@@ -129,6 +129,11 @@ def list_all_uses(code: CodeType) -> list[Use]:
             if use := reader.describe(child, parent):
                 uses += (use, *reader.expand_alias(use, reader))
     return uses
+
+
+def list_definitions(code: CodeType) -> list[ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda]:
+    """Return the functions that start on the line of some code. There are none if its source is missing."""
+    return _index_functions(code.co_filename).get(code.co_firstlineno, [])
 
 
 def _list_locals(code: CodeType) -> set[str]:
@@ -264,6 +269,13 @@ def _list_sources(value: ast.AST | None) -> frozenset[str]:
 
 
 def _classify(node: ast.Name | ast.Attribute | ast.Subscript | ast.Call) -> tuple[tuple[str, ...], Action]:
+    match node:  # these objects are reached through a call
+        case ast.Call(ast.Attribute(ast.Call(getter), "setLevel")):
+            return (*_read_path(getter)[0], "setLevel"), Action.CALL
+        case ast.Attribute(
+            ast.Call(ast.Name("getcontext") | ast.Attribute(attr="getcontext") as getter), ctx=ast.Store()
+        ):
+            return _read_path(getter)[0], Action.CALL
     if not isinstance(node, ast.Call):
         path, has_item = _read_path(node)
         if isinstance(node.ctx, ast.Load):
