@@ -164,6 +164,11 @@ class Core:
                 self._stay_here("The pool", exc)
         return self.own.size
 
+    def changes_shared(self, chunk: Chunk) -> bool:
+        """Return whether the calls of a chunk change an object that they share."""
+        with self._lock:
+            return self._preparer.search(chunk)[1] is not None
+
     def check_initializer(self) -> None:
         """Start the own lane if the initializer needs this machine. Some programs do all of their work in that."""
         if self._sender is not None and self._pool.processes.initializer is not None:

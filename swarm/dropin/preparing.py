@@ -56,7 +56,7 @@ _DATA_PACKAGES: Final = frozenset({"argparse", "builtins", "datetime", "numpy", 
 #: Only this much of a shared argument is examined.
 _MAX_DEPTH: Final = 2
 #: This many calls of a map's first chunk show what its calls share.
-_SAMPLE_CALLS: Final = 50
+SAMPLE_CALLS: Final = 50
 _MAX_SHAPES: Final = 64
 
 
@@ -119,6 +119,14 @@ class Preparer:
         if series.has_chunksize or self._pool.processes.max_calls_per_child is not None:  # workers count tasks
             return False
         return series.is_divisible is not False
+
+    def search(self, chunk: Chunk) -> tuple[list[object], Change | None]:
+        """Return the arguments that the first calls of a chunk share, and a change to those or to their function."""
+        shared = []
+        with contextlib.suppress(Exception):  # the program's objects may raise anything
+            shared = list_shared(chunk.items[:SAMPLE_CALLS])
+            return shared, None if _has_iterators(chunk) else self._find_change(chunk, shared)
+        return shared, None
 
     def prepare(self, piece: Piece, sender: Sender | None, held_bytes: int) -> tuple[list[Call], dict[int, Exception]]:
         """Return a piece's calls, and the errors of those that cannot be pickled. Without a sender, they start here.
@@ -212,18 +220,12 @@ class Preparer:
 
     def _examine(self, chunk: Chunk, series: Series) -> None:
         """Find out from a map's first chunk whether its calls can leave state for each other."""
-        if chunk.is_starred and changes_when_used(chunk.items[0]):  # an iterator yields its arguments only once
-            series.is_divisible = False
-            return
-        shared = []
-        with contextlib.suppress(Exception):  # the program's objects may raise anything
-            shared = list_shared(chunk.items[:_SAMPLE_CALLS])
-            series.change = self._find_change(chunk, shared)
+        shared, series.change = self.search(chunk)
         series.has_objects = self._pool.placement.starts_here and not all(map(_is_data, shared))
         if series.change is not None or series.has_objects:
             series.is_divisible = False
         elif self._pool.placement.starts_here and not series.has_chunksize:
-            series.is_divisible = self._is_stateless(chunk, series)
+            series.is_divisible = not _has_iterators(chunk) and self._is_stateless(chunk, series)
         else:
             series.is_divisible = True
         if series.change is not None and series.change.is_returned:
@@ -335,6 +337,11 @@ class Preparer:
         dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
         self._contexts.clear()
+
+
+def _has_iterators(chunk: Chunk) -> bool:
+    """Return whether the arguments of a call can be read only once."""
+    return chunk.is_starred and changes_when_used(chunk.items[0])
 
 
 def _select_shared(chunk: Chunk, series: Series) -> list[object]:

@@ -9,12 +9,14 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
+import itertools
+import math
 import multiprocessing
 import multiprocessing.pool
 import os
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, RUN, TERMINATE
@@ -27,6 +29,7 @@ from swarm.dropin.guest.own import Chunk
 from swarm.dropin.lanes.calls import ChunkReceiver, Receiver, Series
 from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
+from swarm.dropin.preparing import SAMPLE_CALLS
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
 
@@ -34,6 +37,8 @@ __all__: list[str] = []
 
 #: ``imap`` reads this many tasks ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
+#: The standard class divides a ``map`` in this way.
+_CHUNKS_PER_PROCESS: Final = 4
 _STANDARD_ARGUMENTS: Final = ("processes", "initializer", "initargs", "maxtasksperchild", "context")
 
 #: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
@@ -56,6 +61,21 @@ class _RemoteProcess:
 
     def is_alive(self) -> bool:
         return bool(self._pool._state == RUN or (self._pool._state == CLOSE and self._pool._unfinished))
+
+
+class _Previewed:
+    """The input of a ``map``, whose first items have been read."""
+
+    def __init__(self, iterable: Any, count: int) -> None:
+        self._size: Final = len(iterable)
+        self._rest: Final = iter(iterable)
+        self.first: Final = list(itertools.islice(self._rest, count))
+
+    def __len__(self) -> int:
+        return self._size
+
+    def __iter__(self) -> Iterator[Any]:
+        return itertools.chain(self.first, self._rest)
 
 
 class Pool(multiprocessing.pool.Pool):
@@ -161,16 +181,23 @@ class Pool(multiprocessing.pool.Pool):
     def _map_async(self, func: Any, iterable: Any, mapper: Any, chunksize: int | None = None, *callbacks: Any) -> Any:
         return self._map(func, iterable, mapper, chunksize, *callbacks, may_wait=False)
 
-    def _map(self, func: Any, iterable: Any, *args: Any, may_wait: bool) -> Any:
-        chunksize = args[1]
+    def _map(
+        self, func: Any, iterable: Any, mapper: Any, chunksize: int | None, *callbacks: Any, may_wait: bool
+    ) -> Any:
         if not hasattr(iterable, "__len__"):  # a generator may use this pool too
             iterable = list(iterable)
         is_frozen = type(iterable) in (list, tuple, range)
         count = MapCount()
         series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, may_wait=may_wait, key=count)
+        if chunksize is None and not self._core.starts_here and self._state == RUN:
+            # Chunks follow the number of the workers' processes, unless the results depend on their size.
+            standard_size = math.ceil(len(iterable) / (_CHUNKS_PER_PROCESS * self._processes))
+            iterable = _Previewed(iterable, min(max(standard_size, 2), SAMPLE_CALLS))
+            if self._core.changes_shared(Chunk(iterable.first, func, is_starred=mapper is self._module.starmapstar)):
+                chunksize = standard_size
         self._mapping.series = series
         try:
-            return super()._map_async(func, iterable, *args)  # type: ignore[misc]
+            return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]
         finally:
             count.size = series.count
             vars(self._mapping).clear()

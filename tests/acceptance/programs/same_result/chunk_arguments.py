@@ -22,7 +22,7 @@ def collect(item, seen):
     return seen
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.Pool(3) as pool:
     items = [*ITEMS, *ITEMS]
     first, second, generator = [], [], random.Random(1)
     print(pool.starmap(add, [(one, first) for one in items]))
