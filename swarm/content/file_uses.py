@@ -21,8 +21,6 @@ MAX_KEYS: Final = 10_000
 MAX_PATHS: Final = 500
 #: A path with this ending stands for all present and future members of its directory.
 MEMBERS: Final = "/*"
-#: A call that has run a command has the ``STATUS`` of this, which stands for the paths that it has not opened.
-UNSEEN: Final = "?"
 
 
 class Use(enum.IntEnum):
@@ -64,6 +62,13 @@ class TaskUses(msgspec.Struct, frozen=True, array_like=True):
 
 def build_key(use: Use, path: bytes) -> int:
     return zlib.crc32(path) * len(Use) + use
+
+
+#: These keys stand for the paths that a subprocess may have examined without opening them. A call has the first if it
+#: has run a command, the second if that was a script, and the third if it has read no input of its own.
+COMMAND_KEY: Final = build_key(Use.STATUS, b"?")
+SCRIPT_KEY: Final = build_key(Use.LISTED, b"?")
+NO_INPUT_KEY: Final = build_key(Use.READ, b"?")
 
 
 def list_covering_keys(use: Use, path: bytes) -> tuple[int, int]:

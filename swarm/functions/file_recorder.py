@@ -7,6 +7,7 @@ audit hook or from their wrappers, whichever costs it less.
 from __future__ import annotations
 
 import abc
+import enum
 import functools
 import importlib
 import os
@@ -17,15 +18,18 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import Any, ClassVar, Final
 
-from swarm.content.file_uses import MEMBERS, UNSEEN, Use
+from swarm.content.file_uses import MEMBERS, Use
 from swarm.functions.file_events import AUDITED, Operation, decode_event, describe_call
 from swarm.functions.wrappers import (
     SCRIPT_SUFFIXES,
     SHELL_WORD,
     Announcer,
+    find_caller,
     find_direct_caller,
     get_package,
+    is_library,
     iter_frames,
+    probes_programs,
     watch_method,
 )
 
@@ -54,12 +58,21 @@ _PATH_MODULES: Final = frozenset({"genericpath", "glob", "os", "pathlib", "posix
 _STATUS_FUNCTIONS: Final = frozenset({"getatime", "getctime", "getmtime", "lstat", "stat"})
 #: These give the same result whether or not the path exists.
 _PREPARING_FUNCTIONS: Final = frozenset({"makedirs", "mkdir", "realpath", "resolve"})
-TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtime_ns"})
+_TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtime_ns"})
 #: The output of these depends on the times of their files. No observation tells them from those that only read.
 _TIME_PROGRAMS: Final = frozenset({"7z", "date", "find", "gzip", "ls", "make", "pigz", "rsync", "stat", "tar", "zip"})
 _REDIRECTIONS: Final = {">": Operation.REPLACE, ">>": Operation.APPEND}
 _READS: Final = frozenset({Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.TRUNCATE})
 LISTINGS: Final = frozenset({Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY})
+
+
+class Commands(enum.Flag):
+    """The kinds of commands that a call has run."""
+
+    NONE = 0
+    ANY = enum.auto()
+    SCRIPT = enum.auto()
+    USING_TIMES = enum.auto()
 
 
 def find_functions(names: Iterable[str]) -> dict[str, Any]:
@@ -78,20 +91,22 @@ class FileRecorder(abc.ABC):
     """The recorder of this process.
 
     Attributes:
-        uses_times: The current call has run a program that uses the times of its files. The lane resets this.
+        commands: Those of the current call. The lane resets this.
     """
 
     #: The number of a command's arguments that are searched for paths, or None for all.
     max_arguments: ClassVar[int | None] = None
 
     def __init__(self) -> None:
-        self.uses_times = False
+        self.commands = Commands.NONE
 
-    def wrap(self, name: str, function: Any) -> Announcer:
+    def wrap(self, name: str, function: Any) -> Any:
         """Return a wrapper that reports to this recorder, for a function in ``AUDITED`` or ``UNAUDITED``."""
         if name in AUDITED:
             return Announcer(function, functools.partial(self._on_audited, name))
-        return Announcer(function, functools.partial(self._observe, getattr(self, UNAUDITED[name])))
+        wrapper: Any = Announcer(function, functools.partial(self._observe, getattr(self, UNAUDITED[name])))
+        wrapper.__qualname__ = wrapper.__name__  # otherwise, cloudpickle would copy os.fsencode with this recorder
+        return wrapper
 
     def watch_commands(self) -> None:
         watch_method(subprocess.Popen, "__init__", functools.partial(self._observe, self._on_command))
@@ -140,12 +155,12 @@ class FileRecorder(abc.ABC):
         """Store a path that a C library or a subprocess is about to get. The call reads it, unless it changes it."""
 
     @abc.abstractmethod
-    def _add_redirection(self, operation: Operation, path: str) -> None:
-        """Store a path that a shell is about to write."""
+    def _add_write(self, operation: Operation, path: str) -> None:
+        """Store a path that is about to be written, perhaps by a shell."""
 
-    def _note_named(self, file: str) -> None:
+    def _note_named(self, file: str, *, is_opened: bool) -> None:
         is_path = PATH.search(file) and not file.startswith("-") and " " not in file
-        if (is_path or posix.access(file, os.F_OK)) and (path := self._find_path(file, is_opened=False)):
+        if (is_path or posix.access(file, os.F_OK)) and (path := self._find_path(file, is_opened=is_opened)):
             self._add_named(path)
 
     def _note_test(self, file: Any, directory: int | None = None, *, has_status: bool = False) -> None:
@@ -165,6 +180,8 @@ class FileRecorder(abc.ABC):
             if get_package(frame) not in _PATH_MODULES:
                 break
             function = frame.f_code.co_name
+            if function in _PREPARING_FUNCTIONS and frame.f_locals.get("strict"):
+                function = "exists"
         if function in _PREPARING_FUNCTIONS:
             self._note_use(Use.WRITTEN, os.fsdecode(file))
         else:
@@ -185,32 +202,36 @@ class FileRecorder(abc.ABC):
         self._note_test(path, dir_fd, has_status=True)
 
     def _on_fstat(self, fd: int) -> None:
-        if not TIME_FIELDS.isdisjoint(next(iter_frames()).f_code.co_names):  # most callers only want the size
+        code = next(iter_frames()).f_code
+        if not (is_library(code.co_filename) and _TIME_FIELDS.isdisjoint(code.co_names)):  # most only want the size
             self._note_test(fd, has_status=True)
 
     def _on_conversion(self, filename: Any) -> None:
         package = get_package(find_direct_caller())
         if package != "swarm" and package not in sys.stdlib_module_names:
-            self._note_named(os.fsdecode(filename))
+            self._note_named(os.fsdecode(filename), is_opened=False)
 
     def _on_system(self, command: Any) -> None:
         self._on_command(None, command)
 
     def _on_command(self, _process: object, args: Any, *_args: object, cwd: Any = None, **_options: object) -> None:
-        self._add_use(Use.STATUS, UNSEEN)
+        if (caller := find_caller()) is not None and not probes_programs(caller):
+            self.commands |= Commands.ANY
         directory = os.fsdecode(cwd or "")
         arguments = args if isinstance(args, list | tuple) else [args]
         for argument in map(os.fsdecode, arguments[: self.max_arguments]):
             for redirection, quoted in dict.fromkeys([("", argument), *SHELL_WORD.findall(argument)]):
                 word = quoted.strip("'\"")
-                self.uses_times |= os.path.basename(word) in _TIME_PROGRAMS
+                if os.path.basename(word) in _TIME_PROGRAMS:
+                    self.commands |= Commands.USING_TIMES
                 self._note_word(os.path.join(directory, word), redirection)
 
     def _note_word(self, file: str, redirection: str) -> None:
         if redirection:
             if path := self._find_path(file):
-                self._add_redirection(_REDIRECTIONS[redirection], path)
+                self._add_write(_REDIRECTIONS[redirection], path)
         elif file.lower().endswith(SCRIPT_SUFFIXES) and posix.access(file, os.F_OK):
+            self.commands |= Commands.SCRIPT
             self.note(Operation.READ, file)  # the user may edit it while the command runs
         else:
-            self._note_named(file)
+            self._note_named(file, is_opened=True)

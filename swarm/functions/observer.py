@@ -49,6 +49,7 @@ from swarm.functions.wrappers import (
     find_caller,
     get_package,
     iter_frames,
+    probes_programs,
     replace_everywhere,
     watch_failures,
     watch_method,
@@ -58,8 +59,6 @@ __all__: list[str] = []
 
 #: Where libraries look for their settings and for details of the machine.
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
-#: These try one program after another, and do without them.
-_PROGRAM_PROBERS: Final = ("ctypes", "platform", "uuid")
 #: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
 _SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 -- each sandbox has its own
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
@@ -309,8 +308,7 @@ class Observer:
         """Return whether some code's search for a program counts. Libraries probe for optional ones on import."""
         if frame is None or self._is_own(frame):
             return frame is not None
-        is_importing = any(one.f_code.co_name == "_find_and_load" for one in iter_frames())
-        return not is_importing and get_package(frame) not in _PROGRAM_PROBERS
+        return not probes_programs(frame)
 
     def _is_shared(self, path: str) -> bool:
         """Return whether the caller has shared a path. It has then named the files that stay behind."""

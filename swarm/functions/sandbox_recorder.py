@@ -19,13 +19,24 @@ from typing import Any, Final
 
 from swarm.content.environment import MAX_OBSERVATIONS
 from swarm.content.file_archive import Action, Stored
-from swarm.content.file_uses import MAX_KEYS, MAX_PATHS, MEMBERS, CallUses, TaskUses, Use, build_key
+from swarm.content.file_uses import (
+    COMMAND_KEY,
+    MAX_KEYS,
+    MAX_PATHS,
+    MEMBERS,
+    NO_INPUT_KEY,
+    SCRIPT_KEY,
+    CallUses,
+    TaskUses,
+    Use,
+    build_key,
+)
 from swarm.content.layout import Layout, find_root
 from swarm.functions.file_events import FILE_EVENTS, WRITING_FLAGS, Operation
-from swarm.functions.file_recorder import LISTINGS, PATH, UNAUDITED, FileRecorder, find_functions
+from swarm.functions.file_recorder import LISTINGS, PATH, UNAUDITED, Commands, FileRecorder, find_functions
 from swarm.functions.inotify import MAX_WATCHES, WATCHES_VARIABLE, OpenWatcher
 from swarm.functions.inputs import Arguments, Inputs
-from swarm.functions.wrappers import replace_everywhere
+from swarm.functions.wrappers import SCRIPT_SUFFIXES, replace_everywhere
 
 __all__: list[str] = []
 
@@ -92,6 +103,7 @@ class SandboxRecorder(FileRecorder):
         self._listings: collections.Counter[str] = collections.Counter()
         self._inputs: Final[Inputs[tuple[Use, str]]] = Inputs()
         self._lasting: Final[_Uses] = collections.defaultdict(set)
+        self._command_keys: Final[set[int]] = set()
         self._common: tuple[int, ...] = ()
         self._calls: list[CallUses] = []
         self._room = 0
@@ -131,6 +143,7 @@ class SandboxRecorder(FileRecorder):
         for use, paths in self._lasting.items():
             self._lasting[use] = self._summarize(paths)
         self._common = _build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
+        self._common += tuple(self._command_keys)
         self._calls = []
         self._room = MAX_KEYS - len(self._common)
 
@@ -190,7 +203,12 @@ class SandboxRecorder(FileRecorder):
         """
         uses = self._uses
         self._uses = collections.defaultdict(set)
+        opened = self._opened.difference(touched)
         outputs = self._classify(uses, touched, find_original)
+        commands = self.commands
+        self.commands = Commands.NONE
+        if Commands.USING_TIMES in commands:
+            uses[Use.STATUS] |= uses[Use.READ]
         for path in itertools.islice(itertools.chain(uses[Use.LISTED], uses[Use.READ]), MAX_OBSERVATIONS):
             self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
         items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
@@ -198,15 +216,19 @@ class SandboxRecorder(FileRecorder):
         if not self._is_complete:
             return
         if arguments is None:
-            self._common += self._keep(items | own)
-            self._room -= len(items | own)
+            keys = self._keep(items | own) + self._keep_commands(commands, opened)
+            self._common += keys
+            self._room -= len(keys)
             return
         start = f"{self._layout.directory}/"
         counting, lasting = self._inputs.add_call(arguments, {item: item[1].removeprefix(start) for item in items})
         # A C library may have tested a path among the arguments.
         named = filter(None, map(self._find_path, filter(PATH.search, arguments.texts)))
         own.update((Use.READ, path) for path in named if path not in touched)
-        call = CallUses(_build_keys(own | counting), self._keep(lasting))
+        keys = _build_keys(own | counting)
+        if Commands.ANY in commands and counting.isdisjoint((Use.READ, path) for path in opened):
+            keys += (NO_INPUT_KEY,)
+        call = CallUses(keys, self._keep(lasting) + self._keep_commands(commands, opened))
         self._room -= 1 + len(call.own) + len(call.lasting)
         if self._room >= 0:
             self._calls.append(call)
@@ -243,7 +265,7 @@ class SandboxRecorder(FileRecorder):
     def _add_named(self, path: str) -> None:
         self._named.add(path)
 
-    def _add_redirection(self, operation: Operation, path: str) -> None:
+    def _add_write(self, operation: Operation, path: str) -> None:
         """Do nothing, because the view finds all changes."""
 
     def _classify(self, uses: _Uses, touched: Collection[str], find_original: _FindOriginal) -> set[str]:
@@ -265,9 +287,6 @@ class SandboxRecorder(FileRecorder):
         self._named = set()
         uses[Use.READ].update(self._opened, named.difference(touched))
         self._opened.clear()
-        if self.uses_times:
-            self.uses_times = False
-            uses[Use.STATUS] |= uses[Use.READ]
         return outputs
 
     def _keep(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
@@ -276,6 +295,17 @@ class SandboxRecorder(FileRecorder):
         for use, path in new:
             self._lasting[use].add(path)
         return _build_keys(new)
+
+    def _keep_commands(self, commands: Commands, opened: Iterable[str]) -> tuple[int, ...]:
+        """Do the same for a call's commands, given the files that it has opened."""
+        if Commands.ANY not in commands:
+            return ()
+        keys = {COMMAND_KEY}
+        if Commands.SCRIPT in commands or any(path.lower().endswith(SCRIPT_SUFFIXES) for path in opened):
+            keys.add(SCRIPT_KEY)
+        keys -= self._command_keys
+        self._command_keys.update(keys)
+        return tuple(keys)
 
     def _summarize(self, paths: set[str]) -> set[str]:
         """Return at most ``MAX_PATHS`` paths that cover some others, or give up."""

@@ -27,6 +27,9 @@ _INTERMEDIARIES: Final = frozenset(
 )
 #: These functions of theirs expect paths to be missing, or are observed as a whole.
 _PROBES: Final = frozenset({"_select_from", "makedirs", "realpath", "resolve", "which"})
+#: These try one program after another, and do without them.
+_PROGRAM_PROBERS: Final = ("ctypes", "platform", "uuid")
+_LIBRARY_DIRECTORY: Final = os.path.dirname(os.__file__)
 _OWN_MODULES: Final = (
     *(__name__, "swarm.functions.guest", "swarm.functions.in_place", "swarm.functions.observer"),
     *("swarm.functions.file_recorder", "swarm.functions.sandbox_recorder"),
@@ -205,6 +208,18 @@ def find_direct_caller() -> FrameType:
         has_wrapper |= frame.f_globals is globals()
         frame = frame.f_back
     return frame
+
+
+def probes_programs(caller: FrameType) -> bool:
+    """Return whether some code only tries a program. Libraries do that on import."""
+    return get_package(caller) in _PROGRAM_PROBERS or any(
+        frame.f_code.co_name == "_find_and_load" for frame in iter_frames()
+    )
+
+
+def is_library(path: str) -> bool:
+    """Return whether a file belongs to Python or to a package."""
+    return "/site-packages" in path or "/dist-packages" in path or _LIBRARY_DIRECTORY in path or "<frozen" in path
 
 
 def get_package(frame: FrameType) -> str:

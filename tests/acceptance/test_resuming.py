@@ -280,8 +280,8 @@ pathlib.Path("report").write_text("done")
     write_files(caller.home / "unseen", {"1.txt": "a", "settings.ini": "0"})
     caller.run(*command)
     write_files(caller.home / "unseen", {"2.txt": "b", "settings.ini": "1", ".git/index": "", "other.py": ""})
-    assert "depend on them:\n  settings.ini\nIf that" in caller.run(*command).stderr
-    assert "depend on them" not in caller.run(*command).stderr
+    for _ in range(2):
+        assert "depend on them:\n  settings.ini\nIf that" in caller.run(*command).stderr
 
 
 def test_an_input_that_the_program_has_overwritten_has_changed(caller):

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import itertools
 from collections.abc import Iterator
 from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType, ModuleType
+from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
 from swarm.content.file_archive import MAX_PATH_BYTES
@@ -19,7 +18,7 @@ _PLAIN: Final = frozenset({bool, float, int, type(None), BuiltinFunctionType, Fu
 
 
 def iter_paths(arguments: object) -> Iterator[str]:
-    """Yield the paths and strings among the first values of a call's arguments, with their members and attributes."""
+    """Yield the paths and strings among the first values of a call's arguments."""
     values: list[Any] = [arguments]
     for value in values:
         kind = type(value)
@@ -32,8 +31,5 @@ def iter_paths(arguments: object) -> Iterator[str]:
         elif kind is functools.partial and len(values) < _MAX_ARGUMENTS:
             values.append((value.args, value.keywords))
         elif issubclass(kind, (list, tuple, dict)):
-            members = value.values() if issubclass(kind, dict) else value
+            members = dict.values(value) if issubclass(kind, dict) else value
             values.extend(itertools.islice(members, _MAX_ARGUMENTS - len(values)))
-        elif kind.__dictoffset__ and not issubclass(kind, (type, ModuleType)) and len(values) < _MAX_ARGUMENTS:
-            with contextlib.suppress(AttributeError):
-                values.append(object.__getattribute__(value, "__dict__"))  # a proxy must not run

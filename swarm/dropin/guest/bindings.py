@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import gc
 import io
-import os
 import sys
 from collections.abc import Collection
 from types import CellType, FunctionType, ModuleType
@@ -13,6 +12,7 @@ from typing import Any, Final
 
 from swarm.functions.file_events import AUDITED
 from swarm.functions.file_recorder import UNAUDITED, find_functions
+from swarm.functions.wrappers import is_library
 
 __all__: list[str] = []
 
@@ -22,7 +22,6 @@ Binding = tuple[dict[str, Any], str, Any]
 FUNCTIONS: Final = find_functions([*AUDITED, *UNAUDITED])
 _IDS: Final = frozenset(map(id, FUNCTIONS.values()))
 _FILE_IO_ID: Final = id(io.FileIO)
-_LIBRARY_DIRECTORY: Final = os.path.dirname(os.__file__)
 _HOLDERS: Final = (CellType, classmethod, functools.partial, staticmethod)
 _MAX_MEMBERS: Final = 100
 _MAX_VALUES: Final = 5000
@@ -30,11 +29,6 @@ _MAX_VALUES: Final = 5000
 #: The libraries that have been searched, and what was found. A fork inherits these results.
 _searched: Final[set[str]] = set()
 _found: Final[list[Binding]] = []
-
-
-def is_library(path: str) -> bool:
-    """Return whether a file belongs to Python or to a package. Their versions are compared instead."""
-    return "/site-packages" in path or "/dist-packages" in path or _LIBRARY_DIRECTORY in path or "<frozen" in path
 
 
 def search_libraries() -> dict[str, dict[str, Any]]:

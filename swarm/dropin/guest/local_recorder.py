@@ -18,17 +18,16 @@ from time import monotonic
 from types import FrameType
 from typing import Any, Final
 
-from swarm.content.file_uses import MEMBERS, UNSEEN, Use
+from swarm.content.file_uses import MEMBERS, Use
 from swarm.content.layout import find_root
 from swarm.dropin.files.arguments import iter_paths
-from swarm.dropin.guest.bindings import is_library
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
 from swarm.dropin.resuming.records import ABSENT, NOT_A_FILE, Identity, Opened, Record, TaskKey, identify
 from swarm.functions.file_events import READING, Operation
-from swarm.functions.file_recorder import PATH, FileRecorder
-from swarm.functions.wrappers import find_caller, get_package, iter_frames, watch_method
+from swarm.functions.file_recorder import PATH, Commands, FileRecorder
+from swarm.functions.wrappers import find_caller, get_package, is_library, iter_frames, watch_method
 
 __all__: list[str] = []
 
@@ -38,9 +37,7 @@ _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")
 #: These modules call the pool's function, which may itself be one that is wrapped.
 _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: After these, a file must be as the calls have left it, so the same call's reads add nothing.
-_OVERWRITING: Final = frozenset(
-    {Operation.CREATE, Operation.MOVE, Operation.REPLACE, Operation.TRUNCATE, Operation.WRITE}
-)
+_OVERWRITING: Final = frozenset({Operation.MOVE, Operation.REPLACE, Operation.TRUNCATE, Operation.WRITE})
 
 
 class LocalRecorder(FileRecorder):
@@ -64,6 +61,9 @@ class LocalRecorder(FileRecorder):
         self._save: Final = save
         self._task: TaskKey | None = None
         self._index: int | None = None
+        self._call: Sequence[object] = ()
+        #: The call has changed the working directory, so its arguments may name other files.
+        self._has_moved = False
         #: The threads that are doing this recorder's own work.
         self._busy: Final[set[int]] = set()
         #: The events that have been examined. Their repetitions are skipped.
@@ -103,8 +103,8 @@ class LocalRecorder(FileRecorder):
             if self._task is None:
                 self._forget_events()
             self.observations.start_call(call)
-            for text in iter_paths(call):
-                self._note_argument(text)
+            self._call = call
+            self._note_arguments()
             now = monotonic()
             self._budget.spend(now - started_at)
             self._budget.start_call(now)
@@ -117,9 +117,12 @@ class LocalRecorder(FileRecorder):
             return
         ended_at = monotonic()
         self._budget.end_call(ended_at)
+        if self._has_moved:
+            self._note_arguments()
+        self._call = ()
         if self._named:
             self._examine_named()
-        self.uses_times = False
+        self.commands = Commands.NONE
         has_inputs = self._task is not None and self.observations.end_call(index)
         if has_inputs or self._overwritten or self._temporary:  # the next call must see the same events
             self._overwritten.clear()
@@ -130,11 +133,15 @@ class LocalRecorder(FileRecorder):
     def note_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event != "open":
             if event == "os.chdir":
+                self._has_moved = True
                 self._forget_events()
             if not self._budget.is_spent:
                 self._observe(super().note_event, event, args)
         elif not isinstance(args[0], int) and (args[2] & os.O_APPEND or not self._budget.is_spent):
-            args = (os.fspath(args[0]), None, args[2])
+            flags = args[2]
+            if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
+                flags = os.O_WRONLY | os.O_APPEND
+            args = (os.fspath(args[0]), None, flags)
             if args in self._noted:
                 self._budget.spend(EVENT_S)
             else:
@@ -179,7 +186,7 @@ class LocalRecorder(FileRecorder):
 
     def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
         path = os.path.abspath(file)
-        if not _matters(path) or find_root(path, self._temporary):
+        if not _matters(path):
             return None
         # Libraries look for their settings and caches in hidden directories.
         if not is_opened and "/." in path.removeprefix(self.observations.directory) and not _is_called_by_program():
@@ -196,20 +203,23 @@ class LocalRecorder(FileRecorder):
             self._temporary.append(path)
         if operation in _OVERWRITING:
             self._overwritten.add(path)
-        self._add_redirection(operation, path)
+        self._add_write(operation, path)
 
-    def _add_redirection(self, operation: Operation, path: str) -> None:
+    def _add_write(self, operation: Operation, path: str) -> None:
         is_appended = operation is Operation.APPEND
         if is_appended or not (self._budget.is_spent or (self._task is None and self._index == UNRECORDED)):
             self._add_output(path, is_appended=is_appended)
 
     def _add_use(self, use: Use, path: str) -> None:
-        if path == UNSEEN or path in self._overwritten or self._budget.is_spent:
+        if path in self._overwritten or self._budget.is_spent:
             return
         directory = path.removesuffix(MEMBERS)
         if use is Use.LISTED:
             self._add_observation("directory", directory or "/")
         elif directory != path:
+            if (use, path) in self._noted:
+                return
+            self._noted.add((use, path))
             for name in posix.listdir(directory or "/"):
                 self._add_observation("status", f"{directory}/{name}")
         elif path.endswith(".pyc") and "/__pycache__/" in path:
@@ -221,30 +231,39 @@ class LocalRecorder(FileRecorder):
         if not self._budget.is_spent and self._named.get(path) is None:
             self._named[path] = identify(os.fsencode(path), math.inf)
 
-    def _note_argument(self, text: str) -> None:
-        exists = posix.access(text, os.F_OK)
-        if exists or PATH.search(text):
-            with contextlib.suppress(OSError):  # the working directory is gone
-                if _matters(path := os.path.abspath(text)):
-                    self._named[path] = identify(os.fsencode(path), math.inf) if exists else None
+    def _note_arguments(self) -> None:
+        self._has_moved = False
+        for text in iter_paths(self._call):
+            exists = posix.access(text, os.F_OK)
+            if exists or PATH.search(text):
+                with contextlib.suppress(OSError):  # the working directory is gone
+                    if _matters(path := os.path.abspath(text)):
+                        self._named.setdefault(path, identify(os.fsencode(path), math.inf) if exists else None)
 
     def _examine_named(self) -> None:
         """Count each named path as an input or as an output."""
         named = self._named
         self._named = {}
+        kind = "file"
+        if self.commands:
+            kind = "status" if Commands.USING_TIMES in self.commands else "operand"
         for path, before in named.items():
             after = identify(os.fsencode(path), math.inf)
-            if after == NOT_A_FILE or (before is None and after == ABSENT) or path in self._overwritten:
+            if after == NOT_A_FILE or (before is None and after == ABSENT) or self._has_written(path):
                 continue
             # A file that is older than the run, or that Python has read, may have been changed by the user instead.
             is_new = before in (None, ABSENT) or (before and before.changed_ns >= self._started_ns)
             if after != before and is_new and not self.observations.has_read(path):
                 self._add_output(path, is_appended=False)
             else:
-                self._add_observation("status" if self.uses_times else "file", path)
+                self._add_observation(kind, path)
+
+    def _has_written(self, path: str) -> bool:
+        return self._task is not None and self._written.get(os.fsencode(self._resolve(path))) == self._task
 
     def _add_observation(self, kind: str, path: str) -> None:
-        self.observations.add(kind, path, is_lasting=self._task is None)
+        if not find_root(path, self._temporary):
+            self.observations.add(kind, path, is_lasting=self._task is None)
 
     def _add_output(self, file: str, *, is_appended: bool) -> None:
         real = self._resolve(file)

@@ -10,7 +10,7 @@ from typing import Final
 
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.resuming.contents import DIGESTED_BYTES_PER_S, FREE_DIGESTS_S, digest_version, estimate_digest_s
-from swarm.dropin.resuming.records import ABSENT, Digested, Identity, Observation, Record, observe
+from swarm.dropin.resuming.records import ABSENT, CONTENT_KINDS, Digested, Identity, Observation, Record, observe
 from swarm.functions.inputs import Arguments, Inputs, read_arguments
 
 __all__: list[str] = []
@@ -67,7 +67,7 @@ class Observations:
             if is_new and identity.size_bytes < self._budget.count_left_s() / 2 * DIGESTED_BYTES_PER_S:
                 identity = observe(kind, name, 0)
             observation = self._latest[kind, name] = Observation(kind, name, identity)
-            if kind == "file" and identity.digest is None and identity.size_bytes >= 0:
+            if kind in CONTENT_KINDS and identity.digest is None and identity.size_bytes >= 0:
                 self._undigested.append(observation)
         if is_lasting or self._inputs is None:
             self._keep(observation)

@@ -27,7 +27,6 @@ from swarm.dropin.encoding.pickling import MAIN, dumps
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.encoding.settings import apply_settings, apply_warning_filters
 from swarm.dropin.guest.batches import BatchGlobals, open_scope
-from swarm.dropin.guest.bindings import is_library
 from swarm.dropin.guest.layers import PROCESS, CallReader, LayerReader, Source
 
 # Tasks name these steps as members of this module.
@@ -39,6 +38,7 @@ from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.witness import get_witness
 from swarm.functions.guest import get_in_place, get_view
 from swarm.functions.inputs import read_arguments
+from swarm.functions.wrappers import is_library
 from swarm.process.platform import open_write_counter
 
 __all__: list[str] = []

@@ -36,7 +36,7 @@ _REPEAT_HINT: Final = "If that could affect the results, run the program without
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(
-    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False, has_local=False
+    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False, local_runs=set()
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
@@ -166,7 +166,7 @@ class Recorder:
             changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
             _program.valid += bool(valid)
-            _program.has_local |= any(self.runs.local_tasks.has_task(attempt.task) for attempt in valid)
+            _program.local_runs.update(one.run for one in valid[:1] if self.runs.local_tasks.has_task(one.task))
             if not valid:
                 _causes.setdefault(str(changes[attempts[-1]]), call.context.name)
             elif self._position is not None:
@@ -251,11 +251,14 @@ def _list_unseen(runs: Runs) -> None:
     """Name the files on which reused calls could depend in a way that is not recorded."""
     history = runs.history
     with LOCK:
-        paths = history.edited - history.contents.read
-        if _program.has_local:
-            paths |= runs.list_unrecorded_changes([root for roots in _program.trackers for root in roots])
+        paths = (history.edited | history.foreign) - history.contents.read
+        if _program.local_runs:
+            shared = [root for roots in _program.trackers for root in roots]
+            paths |= runs.list_unrecorded_changes(min(_program.local_runs), shared)
         unread = set(map(_show, paths)).difference(_causes)
-        touched = set(map(_show, history.touched - history.edited)) if history.has_valid_command else set()
+        touched = set(map(_show, runs.local_tasks.touched))
+        if history.has_valid_command:
+            touched.update(map(_show, history.touched - history.edited))
     for heading, names in (
         ("These files have changed, but no call is known to depend on them:", unread),
         ("Reused calls have run commands, and these files have new times:", touched),

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
-from swarm.content.file_uses import UNSEEN, Use, build_key, list_covering_keys
+from swarm.content.file_uses import COMMAND_KEY, Use, list_covering_keys
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.writing import Conflict
@@ -57,8 +57,6 @@ _POSITION: Final = operator.attrgetter("position")
 #: The import system tests these files without opening them, so every call depends on them, through the following key.
 _MODULE_SUFFIXES: Final = (b".py", b".pyc", b".so")
 _ANY_CALL: Final = -1
-#: The key of the calls that have run a command.
-_COMMAND: Final = build_key(Use.STATUS, UNSEEN.encode())
 
 
 class Exemptions(NamedTuple):
@@ -82,7 +80,7 @@ class _Changes:
         self._keys: Final[dict[bytes, list[int]]] = {}
         self._paths: Final[dict[int, set[bytes]]] = collections.defaultdict(set)
 
-    def update(self, path: bytes, uses: Collection[Use], *, is_unexpected: bool = False) -> None:
+    def update(self, path: bytes, uses: Collection[Use], further_key: int | None = None) -> None:
         for key in self._keys.pop(path, ()):
             self._paths[key].discard(path)
         if not uses:
@@ -90,8 +88,8 @@ class _Changes:
         self._keys[path] = [key for use in uses for key in list_covering_keys(use, path)]
         if Use.READ in uses and path.endswith(_MODULE_SUFFIXES):
             self._keys[path].append(_ANY_CALL)
-        if is_unexpected:
-            self._keys[path].append(_COMMAND)
+        if further_key is not None:
+            self._keys[path].append(further_key)
         for key in self._keys[path]:
             self._paths[key].add(path)
 
@@ -124,6 +122,7 @@ class History:
         position: That of the next event.
         contents: The digests of the files that calls have read.
         edited: The files whose content differs from what the previous run left, apart from those that calls return.
+        foreign: The files that someone else has changed since a call ran, perhaps before the previous run.
         touched: The files that have other times, but the same content, apart from those that calls return.
         has_valid_command: A valid call has run a command, which may have used those times.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
@@ -134,6 +133,7 @@ class History:
         self.position = run << RUN_SHIFT
         self.contents: Final = Contents(journal, is_resumed=is_resumed)
         self.edited: Final[set[bytes]] = set()
+        self.foreign: Final[set[bytes]] = set()
         self.touched: Final[set[bytes]] = set()
         self.has_valid_command = False
         self.overwritten: Final[set[bytes]] = set()
@@ -276,7 +276,7 @@ class History:
             path = comparison.doubtful.find(keys)
             self._has_diverged |= path is None
         if path is None and not self.has_valid_command:
-            self.has_valid_command = _COMMAND in keys
+            self.has_valid_command = COMMAND_KEY in keys
         return path
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
@@ -316,8 +316,8 @@ class History:
             comparison.differing.add(path)
         else:
             comparison.differing.discard(path)
-        is_unexpected = Use.WRITTEN in certain and self._is_unexpected(events, comparison.position)
-        comparison.certain.update(path, certain, is_unexpected=is_unexpected)
+        is_added = Use.WRITTEN in certain and self._is_added(events, comparison.position)
+        comparison.certain.update(path, certain, self._file_kinds.find_key(path) if is_added else None)
         comparison.doubtful.update(path, doubtful)
         self._note_for_notices(path, events, certain)
 
@@ -326,15 +326,13 @@ class History:
         count = bisect.bisect_left(events, position, key=_POSITION)
         return count > 0 and events[count - 1].identity != ABSENT
 
-    def _is_unexpected(self, events: Sequence[Event], position: int) -> bool:
-        """Return whether a path is new since a position, and is neither a call's output nor of a known kind."""
+    def _is_added(self, events: Sequence[Event], position: int) -> bool:
+        """Return whether a path is new since a position, and is not a call's output."""
         last = events[-1]
         if last.identity == ABSENT or is_call(last.author) or self._has_existed(last.path, position):
             return False
         parent = os.path.dirname(last.path)
-        if parent in self._by_path and not self._has_existed(parent, position):  # the directory counts instead
-            return False
-        return last.path not in self._file_kinds
+        return parent not in self._by_path or self._has_existed(parent, position)  # a new directory counts instead
 
     @functools.cached_property
     def _file_kinds(self) -> FileKinds:
@@ -344,6 +342,8 @@ class History:
     def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
         if certain == {Use.STATUS} and not is_call(events[-1].author):
             self.touched.add(path)
+        if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
+            self.foreign.add(path)
         if Use.WRITTEN in certain and self._is_edited(events):
             self.edited.add(path)
 

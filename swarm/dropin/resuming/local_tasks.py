@@ -17,6 +17,8 @@ from swarm.content.file_archive import digest_tail
 from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.records import (
     ABSENT,
+    CONTENT_KINDS,
+    FILE_KINDS,
     NOT_A_FILE,
     Changed,
     Event,
@@ -70,11 +72,13 @@ class LocalTasks:
     Attributes:
         outputs: The files that they have written.
         appended: A file to which each has appended, if there is one.
+        touched: The files that their commands have named, and that have other times, but the same content.
     """
 
     def __init__(self, records: Iterable[Record], ended_ns: int, contents: Contents) -> None:
         self.outputs: Final[dict[bytes, _Output]] = {}
         self.appended: Final[dict[TaskKey, bytes]] = {}
+        self.touched: Final[set[bytes]] = set()
         self._ended_ns: Final = ended_ns
         self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
@@ -212,9 +216,11 @@ class LocalTasks:
         present = observe(kind, name, math.inf)
         if identity.matches(present) or (identity.digest and identity.matches(observe(kind, name, 0))):
             return True
-        if kind == "file" and self._contents.are_equal(name, identity, present):
+        if kind in CONTENT_KINDS and self._contents.are_equal(name, identity, present):
+            if kind == "operand":
+                self.touched.add(name)
             return True
-        if kind not in ("file", "status") or (output := self.outputs.get(os.path.realpath(name))) is None:
+        if kind not in FILE_KINDS or (output := self.outputs.get(os.path.realpath(name))) is None:
             return False
         # A later call may have replaced the version that was read. That does not excuse it if its author runs again.
         if output.outdated_run >= run or (output.changed_run > run and self._outdated_run >= run):

@@ -27,6 +27,9 @@ PROGRAM: Final = -2
 LENGTH_BYTES: Final = 4
 #: A larger file is recognized only by its times.
 MAX_DIGESTED_BYTES: Final = 256_000_000
+#: The kinds of observations of a file: by Python, as a command's operand, and with its times.
+CONTENT_KINDS: Final = ("file", "operand")
+FILE_KINDS: Final = (*CONTENT_KINDS, "status")
 
 #: A job, and the number of one of its tasks.
 TaskKey = tuple[str, int]
@@ -88,7 +91,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Observation(msgspec.Struct, frozen=True, array_like=True):
-    """Something that a local call has read: a ``file``, its ``status``, a ``directory`` or a ``variable``."""
+    """Something that a local call has read: a ``directory``, a ``variable``, or one of ``FILE_KINDS``."""
 
     kind: str
     name: bytes
@@ -101,6 +104,8 @@ class Started(_Record, frozen=True):
     packages: dict[str, str]
     #: Its keys are those of calls that start on the own lane. Otherwise, they are those of a job.
     is_own: bool = False
+    #: The times at which the previous run ended, and at which this one began.
+    pause_ns: tuple[int, int] = (0, 0)
 
 
 class Defined(_Record, frozen=True):
@@ -252,7 +257,7 @@ def identify(path: bytes, digest_from_ns: float) -> Identity:
 
 def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
     """Return the present identity of what an observation names."""
-    if kind in ("file", "status"):
+    if kind in FILE_KINDS:
         return identify(name, digest_from_ns)
     try:
         value = os.environb[name] if kind == "variable" else b"/".join(sorted(os.listdir(name)))

@@ -103,7 +103,9 @@ class Runs:
         run = len(self.changed_packages)
         self.ids: Final = itertools.count(run << RUN_SHIFT)
         self.hash_seed: Final = self._choose_hash_seed()
-        self.journal.add(Started(self.hash_seed, packages, self.is_own))
+        started = Started(self.hash_seed, packages, self.is_own, (self.journal.written_ns, STARTED_NS))
+        self._pauses: Final = [one.pause_ns for one in (*self.journal.records, started) if isinstance(one, Started)]
+        self.journal.add(started)
         self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
         ended_ns = min(self.journal.ended_ns, STARTED_NS)
         self.local_tasks: Final = LocalTasks(self.journal.records, ended_ns, self.history.contents)
@@ -131,9 +133,9 @@ class Runs:
         ]
         return next(iter(min(differences, key=len, default=())), None)
 
-    def list_unrecorded_changes(self, shared: Sequence[str]) -> set[bytes]:
-        """Return the files in the working directory that were changed between the runs, and that nothing compares."""
-        paths = set(iter_changed(os.fsencode(_DIRECTORY), self.journal.written_ns, STARTED_NS))
+    def list_unrecorded_changes(self, run: int, shared: Sequence[str]) -> set[bytes]:
+        """Return the files in the working directory that were changed after a run, and that nothing compares."""
+        paths = set(iter_changed(os.fsencode(_DIRECTORY), self._pauses[run + 1 :]))
         if paths:
             paths.difference_update(iter_recorded(self.journal.iter_records()))
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}

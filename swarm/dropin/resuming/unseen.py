@@ -9,41 +9,51 @@ import os
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
-from swarm.content.file_uses import Use, build_key
+from swarm.content.file_uses import NO_INPUT_KEY, SCRIPT_KEY, Use, build_key
 from swarm.dropin.resuming.records import Record, Witnessed
 
 __all__: list[str] = []
 
 #: A search of the working directory ends after this many entries. It begins with the nearest ones.
-MAX_SEARCHED: Final = 50_000
+_MAX_SEARCHED: Final = 50_000
 #: A directory that has one of these is an environment. Its packages are compared by their versions.
 _ENVIRONMENT_MARKS: Final = frozenset({b"conda-meta", b"pyvenv.cfg"})
+#: Editors and file managers leave these beside the files that the user changes.
+_LITTER_SUFFIXES: Final = (b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
 _CODE_SUFFIXES: Final = (b".py", b"__pycache__")
 
 
 class FileKinds:
-    """The kinds of the files that calls have had as their own inputs and outputs. A kind is a directory and a suffix.
+    """The kinds of the files that calls have had as their own. A kind is a directory and a suffix.
 
-    Nothing shows that a subprocess has failed to open a file, so it may have looked for any new one. A further file of
-    a known kind is the exception, because that belongs to a further call.
+    Nothing shows that a subprocess has failed to open a file. A new file of the same kind as the inputs belongs to a
+    further call, or to one that had no input. A script may have looked for one of any other kind.
 
     Args:
         paths: Those that earlier runs have had.
         own_keys: The keys that have counted for single calls.
     """
 
-    def __init__(self, paths: Iterable[bytes], own_keys: Collection[int]) -> None:
-        self._kinds: Final[set[tuple[bytes, bytes]]] = set()
-        for path in paths:
-            if all(build_key(use, path) not in own_keys for use in (Use.READ, Use.WRITTEN)):
-                continue
-            member = path
-            while (kind := _find_kind(member)) not in self._kinds:  # each input may have its own directory
-                self._kinds.add(kind)
-                member = kind[0]
+    def __init__(self, paths: Collection[bytes], own_keys: Collection[int]) -> None:
+        self._inputs: Final = _list_kinds(path for path in paths if build_key(Use.READ, path) in own_keys)
+        self._outputs: Final = _list_kinds(path for path in paths if build_key(Use.WRITTEN, path) in own_keys)
 
-    def __contains__(self, path: bytes) -> bool:
-        return _find_kind(path) in self._kinds
+    def find_key(self, new_path: bytes) -> int | None:
+        """Return the key of the calls that may have looked for a path, if there are any."""
+        kind = _find_kind(new_path)
+        if kind in self._inputs:
+            return NO_INPUT_KEY
+        return None if kind in self._outputs or new_path.endswith(_LITTER_SUFFIXES) else SCRIPT_KEY
+
+
+def _list_kinds(paths: Iterable[bytes]) -> set[tuple[bytes, bytes]]:
+    kinds = set()
+    for path in paths:
+        kind = _find_kind(path)
+        while kind not in kinds:  # each call may have its own directory
+            kinds.add(kind)
+            kind = _find_kind(kind[0])
+    return kinds
 
 
 def _find_kind(path: bytes) -> tuple[bytes, bytes]:
@@ -58,18 +68,18 @@ def iter_recorded(records: Iterable[Record]) -> Iterator[bytes]:
             yield from (one.name for one in itertools.chain(record.read, *record.own.values()))
 
 
-def iter_changed(directory: bytes, start_ns: int, end_ns: int) -> Iterator[bytes]:
-    """Yield the files below a directory that were last changed between two times, apart from code and hidden ones."""
+def iter_changed(directory: bytes, periods_ns: Collection[tuple[int, int]]) -> Iterator[bytes]:
+    """Yield the files below a directory that were last changed in some periods, apart from code and hidden ones."""
     pending = collections.deque([directory])
     count = 0
-    while pending and count < MAX_SEARCHED:
-        entries = _list_entries(pending.popleft())[: MAX_SEARCHED - count]
+    while pending and count < _MAX_SEARCHED:
+        entries = _list_entries(pending.popleft())[: _MAX_SEARCHED - count]
         count += len(entries)
         for entry in entries:
             with contextlib.suppress(OSError):  # it is a dangling link
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
-                elif entry.is_file() and start_ns < entry.stat().st_ctime_ns < end_ns:
+                elif entry.is_file() and any(start < entry.stat().st_ctime_ns < end for start, end in periods_ns):
                     yield entry.path
 
 
@@ -80,4 +90,5 @@ def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:
         return []
     if any(entry.name in _ENVIRONMENT_MARKS for entry in entries):
         return []
-    return [entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(_CODE_SUFFIXES))]
+    skipped = _CODE_SUFFIXES + _LITTER_SUFFIXES
+    return [entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(skipped))]

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarm.content.file_uses import UNSEEN, TaskUses, Use, build_key, list_covering_keys
+from swarm.content.file_uses import COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY, TaskUses, Use, list_covering_keys
 from swarm.functions.inotify import WATCHES_VARIABLE, share_watches
 from tests.package_index import write_files
 
@@ -92,10 +92,17 @@ def test_only_a_listing_outside_python_reads_the_members(record, tmp_path):
     assert [depends(uses, index, Use.READ, tmp_path / "data/sub/c") for index in (0, 1)] == [False, True]
 
 
-def test_commands_and_their_use_of_times_are_recorded(record, tmp_path):
-    uses = record("pass", "os.system('cat data/a')", "os.system('tar cf /dev/null single data/b')")
-    assert [build_key(Use.STATUS, UNSEEN.encode()) in uses.list_keys(index) for index in (0, 1)] == [False, True]
-    assert [depends(uses, 2, Use.STATUS, tmp_path / name) for name in ("data/a", "data/b")] == [False, True]
+@pytest.mark.parametrize("script", ["os.system('sh tool.sh')", "os.system('sh data/tool.*')"])
+def test_commands_and_scripts_are_recorded(record, tmp_path, script):
+    write_files(tmp_path, {"tool.sh": "", "data/tool.sh": ""})
+    uses = record("import platform; platform.processor()", "os.system('true')", script, "pass")
+    expected = {COMMAND_KEY: [1, 2, 3], SCRIPT_KEY: [2, 3], NO_INPUT_KEY: [1, 2]}
+    assert {key: [index for index in range(4) if key in uses.list_keys(index)] for key in expected} == expected
+
+
+def test_some_programs_use_the_times_of_their_files(record, tmp_path):
+    uses = record("os.system('cat data/a')", "os.system('tar cf /dev/null data/b')")
+    assert [depends(uses, 1, Use.STATUS, tmp_path / name) for name in ("data/a", "data/b")] == [False, True]
 
 
 def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):

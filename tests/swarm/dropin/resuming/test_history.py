@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.content.file_archive import find_entry
-from swarm.content.file_uses import UNSEEN, CallUses, TaskUses, Use, build_key
+from swarm.content.file_uses import COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY, CallUses, TaskUses, Use, build_key
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.resuming.history import Exemptions, History
@@ -84,8 +84,8 @@ def test_a_module_counts_for_every_call(runs):
     assert runs.has_changed(position, Use.READ, "other")
 
 
-def test_a_command_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
-    keys = [build_key(Use.STATUS, UNSEEN.encode())]
+def test_a_script_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
+    keys = [SCRIPT_KEY]
     position = runs.start()
     runs.deliver(0, "output", "new")
     runs.history.note_write(str(runs.directory / "report"))
@@ -100,17 +100,22 @@ def test_a_command_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs
 
 
 @pytest.mark.parametrize(
-    ("name", "counts"),
-    [("2.csv", False), ("s2/reads.fq", False), ("s1/reads.fq.fai", True), ("1.csv.idx", True), ("other/3.csv", True)],
+    ("name", "expected"),
+    [
+        *((name, [NO_INPUT_KEY]) for name in ("2.csv", "s2/reads.fq")),
+        *((name, [SCRIPT_KEY]) for name in ("s1/reads.fq.fai", "1.csv.idx", "other/3.csv")),
+        ("1.csv~", []),
+    ],
 )
-def test_a_command_depends_on_a_new_file_unless_that_is_a_further_input(runs, name, counts):
+def test_the_kind_of_a_new_file_decides_which_commands_depend_on_it(runs, name, expected):
     write_files(runs.directory, dict.fromkeys(("1.csv", "s1/reads.fq", "other/notes"), ""))
     position = runs.start()
     own = runs.build_keys(Use.READ, "1.csv") + runs.build_keys(Use.READ, "s1/reads.fq")
     runs.journal.add(Delivered(("job", 0), uses=TaskUses((), (CallUses(own, ()),))))
     write_files(runs.directory, {name: ""})
     runs.start()
-    assert (runs.history.find_change(position, [build_key(Use.STATUS, UNSEEN.encode())], NOTHING) is not None) == counts
+    keys = (COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY)
+    assert [key for key in keys if runs.history.find_change(position, [key], NOTHING)] == expected
 
 
 def test_a_read_counts_if_the_program_has_replaced_the_file(runs):

@@ -62,10 +62,13 @@ def list_read(task, directory):
         ("tokenize.open('data')", "file", "data"),
         ("stat('data')", "status", "data"),
         ("os.lstat('data')", "status", "data"),
-        ("os.fstat(os.open('data', 0)).st_mtime", "status", "data"),
+        ("os.fstat(os.open('data', 0))", "status", "data"),
         ("os.system('tar cf /dev/null data')", "status", "data"),
         ("import glob; glob.glob('missing')", "file", "missing"),
-        ("os.system('test -f missing.txt')", "file", "missing.txt"),
+        ("os.system('test -f missing.txt')", "operand", "missing.txt"),
+        ("import asyncio; asyncio.run(asyncio.create_subprocess_exec('true', 'a/.b/c'))", "operand", "a/.b/c"),
+        ("pathlib.Path('data').resolve(strict=True)", "file", "data"),
+        ("try: open('data', 'x')\n    except OSError: open('data')", "file", "data"),
         ("os.fsencode('missing.h5')", "file", "missing.h5"),
         ("os.path.expanduser('folder/data')", "file", "folder/data"),
         ("os.access('missing', os.F_OK)", "file", "missing"),
@@ -73,8 +76,8 @@ def list_read(task, directory):
         ("open('data'); os.chdir('folder'); open('data')", "file", "folder/data"),
         ("import helper", "file", "helper.py"),
         ("import sqlite3; sqlite3.connect('data')", "file", "data"),
-        ("os.system('cat data')", "file", "data"),
-        ("subprocess.run(['cat', 'data'], cwd='folder')", "file", "folder/data"),
+        ("os.system('cat data')", "operand", "data"),
+        ("subprocess.run(['cat', 'data'], cwd='folder')", "operand", "folder/data"),
         ("os.listdir('folder')", "directory", "folder"),
         ("list(os.walk('folder'))", "directory", "folder"),
         ("list(os.walk('folder')); list(os.scandir('folder'))", "status", "folder/data"),
@@ -178,20 +181,25 @@ def test_a_touch_counts_only_for_a_call_that_has_used_the_times(record, tmp_path
     tasks = load(record("open('data')", "os.system('cat data')", "os.path.getmtime('data')", is_resumed=is_resumed))
     os.utime(tmp_path / "data", (1, 1))
     assert [find_changes(tasks, task, 1) for task in range(3)] == [[False], [False], [True]]
+    assert tasks.touched == {bytes(tmp_path / "data")}
     (tmp_path / "data").chmod(0o700)
     assert find_changes(tasks, 0, 1) == [True]
 
 
-def test_a_path_in_an_attribute_of_an_argument_is_an_input(record, tmp_path):
+def test_arguments_are_resolved_again_in_a_new_working_directory(record, tmp_path):
     call = """
     pass
-import types
-with witness.watch_task(("job", 1)), witness.watch_call(0, (len, types.SimpleNamespace(path="data"))):
-    pass
+with witness.watch_task(("job", 1)), witness.watch_call(0, (len, "data")):
+    os.chdir("folder")
 """
     tasks = load(record(call))
-    (tmp_path / "data").write_text("new")
+    (tmp_path / "folder/data").write_text("new")
     assert find_changes(tasks, 1, 1) == [True]
+
+
+@pytest.mark.parametrize("call", ["open('data', 'a+')", "open(os.path.expanduser('data'), 'a')"])
+def test_a_file_to_which_calls_append_is_not_their_input(record, call):
+    assert record(call)[-1].read == []
 
 
 def test_a_local_task_depends_on_the_outputs_that_it_may_have_read(record, tmp_path):
@@ -203,13 +211,16 @@ def test_a_local_task_depends_on_the_outputs_that_it_may_have_read(record, tmp_p
 
 
 def test_a_temporary_directory_is_not_an_input(record):
-    assert record("os.listdir(tempfile.mkdtemp(dir='.'))")[-1].read == []
+    task = record("top = tempfile.mkdtemp(dir='.'); open(f'{top}/part', 'x'); os.listdir(top)")[-1]
+    assert task.read == []
+    assert any(path.endswith(b"/part") for path in task.written)
 
 
 def test_calls_do_not_notice_the_wrappers(record):
     record(
         "assert os.stat in os.supports_fd and os.open in os.supports_dir_fd",
         "assert all(pickle.loads(pickle.dumps(one)) is one for one in (open, os.open, os.listdir, len))",
+        "import cloudpickle; assert pickle.loads(cloudpickle.dumps(os.fsencode)) is os.fsencode",
         "assert isinstance(open, type(len)) and repr(os.stat) == '<built-in function stat>'",
         "assert pickle.loads(pickle.dumps(open.__wrapped__)) is open",
         "assert isinstance(open('data', 'rb', 0), io.FileIO) and not hasattr(io, 'missing')",
