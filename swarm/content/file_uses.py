@@ -8,6 +8,7 @@ from __future__ import annotations
 import enum
 import itertools
 import zlib
+from collections.abc import Iterator
 from typing import Annotated, Final
 
 import msgspec
@@ -51,6 +52,9 @@ class TaskUses(msgspec.Struct, frozen=True, array_like=True):
 
     common: Keys
     calls: Annotated[tuple[CallUses, ...], Meta(max_length=MAX_KEYS)]
+
+    def iter_all_keys(self) -> Iterator[int]:
+        return itertools.chain(self.common, *(call.own + call.lasting for call in self.calls))
 
     def list_keys(self, index: int) -> list[int] | None:
         """Return the keys on which a call depends, or None if it may depend on any shared file."""

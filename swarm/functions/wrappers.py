@@ -163,7 +163,12 @@ def _hide_frame(error: BaseException) -> None:
 
 def replace_everywhere(wrappers: Collection[Wrapper]) -> None:
     """Replace functions in all loaded modules, except in those that the import system uses."""
-    by_function = {id(one): wrapper for wrapper in wrappers for one in (wrapper.function, wrapper.original)}
+    by_function = {id(wrapper.original): wrapper for wrapper in wrappers}
+    for wrapper in wrappers:
+        inner = wrapper
+        while isinstance(inner, Wrapper):  # a module may hold an earlier wrapper of the same function
+            inner = inner.function
+            by_function[id(inner)] = wrapper
     for module_name, module in list(sys.modules.items()):
         if module_name in ("_io", "posix"):
             continue

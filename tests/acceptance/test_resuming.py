@@ -157,6 +157,7 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
     assert not repeated, messages
     assert "Reusing 15 of 15 results; data/unused has changed." in messages
     assert "no call is known to depend on them: data/unused If" in messages
+    assert "no call is known to depend on them: data/unused If" in resume()[1]
 
 
 @pytest.mark.parametrize(("lanes", "steps", "seed"), [("workers", 4, 80), ("both", 3, 81)])
@@ -325,6 +326,23 @@ for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh
     for _ in range(2):
         done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
     assert (done.stdout, (caller.home / "commands.log").read_text()) == ("new\n", "a\nb\n"), done.stderr
+
+
+def test_a_repeated_append_is_named_after_a_new_call_has_appended(caller):
+    source = """
+import os, swarm
+def append(name):
+    with open("appended.log", "a") as log:
+        log.write(open(name).read())
+pool = swarm.ProcessPoolExecutor(1, resume=True)
+for name in filter(os.path.exists, ["new.txt", "old.txt"]):
+    pool.submit(append, name).result()
+"""
+    for files in ({"old.txt": "a"}, {"new.txt": "b", "old.txt": "c"}):
+        write_files(caller.home / "appends", files)
+        done = caller.run("env", "-C", "appends", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
+    assert (caller.home / "appends/appended.log").read_text() == "abc"
+    assert "appended.log may get some lines twice" in done.stderr
 
 
 REPLACES_ITS_INPUT = """

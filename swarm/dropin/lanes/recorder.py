@@ -204,8 +204,10 @@ class Recorder:
 
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
         """Warn if a call that runs again has already appended to a file on this machine."""
-        for path in filter(None, (self.runs.local_tasks.appended.get(attempt.task) for attempt in attempts)):
-            if 0 < identify(path, math.inf).changed_ns < STARTED_NS:  # otherwise, the program has started it afresh
+        local_tasks = self.runs.local_tasks
+        for path in filter(None, (local_tasks.appended.get(attempt.task) for attempt in attempts)):
+            # Otherwise, the program has started it afresh.
+            if 0 < identify(path, math.inf).changed_ns < STARTED_NS or local_tasks.has_kept_start(path):
                 NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
 
     def _find_change(self, attempt: Attempt) -> str | None:
@@ -251,7 +253,7 @@ def _list_unseen(runs: Runs) -> None:
     """Name the files on which reused calls could depend in a way that is not recorded."""
     history = runs.history
     with LOCK:
-        paths = (history.edited | history.foreign) - history.contents.read
+        paths = history.list_unread_changes()
         if _program.local_runs:
             shared = [root for roots in _program.trackers for root in roots]
             paths |= runs.list_unrecorded_changes(min(_program.local_runs), shared)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import itertools
 import math
 import threading
 import time
@@ -56,7 +55,7 @@ class Contents:
                 path = self._unindexed.pop()
                 for key in list_covering_keys(Use.READ, path):
                     self._unread[key].append(path)
-            for key in itertools.chain(uses.common, *(call.own + call.lasting for call in uses.calls)):
+            for key in uses.iter_all_keys():
                 if paths := self._unread.pop(key, None):
                     self.read.update(paths)
                     self._waiting.extend(paths)

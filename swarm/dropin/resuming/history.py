@@ -106,6 +106,8 @@ class _Comparison:
 
     Attributes:
         differing: The files that count for a call whose uses are unknown.
+        foreign: Those that neither the program nor its calls have changed.
+        has_valid: A call is valid in spite of them.
     """
 
     position: int
@@ -113,6 +115,8 @@ class _Comparison:
     differing: set[bytes] = attrs.field(factory=set)
     certain: _Changes = attrs.field(factory=_Changes)
     doubtful: _Changes = attrs.field(factory=_Changes)
+    foreign: set[bytes] = attrs.field(factory=set)
+    has_valid: bool = False
 
 
 class History:
@@ -122,7 +126,6 @@ class History:
         position: That of the next event.
         contents: The digests of the files that calls have read.
         edited: The files whose content differs from what the previous run left, apart from those that calls return.
-        foreign: The files that someone else has changed since a call ran, perhaps before the previous run.
         touched: The files that have other times, but the same content, apart from those that calls return.
         has_valid_command: A valid call has run a command, which may have used those times.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
@@ -133,7 +136,6 @@ class History:
         self.position = run << RUN_SHIFT
         self.contents: Final = Contents(journal, is_resumed=is_resumed)
         self.edited: Final[set[bytes]] = set()
-        self.foreign: Final[set[bytes]] = set()
         self.touched: Final[set[bytes]] = set()
         self.has_valid_command = False
         self.overwritten: Final[set[bytes]] = set()
@@ -275,9 +277,17 @@ class History:
         if path is None and (comparison.differing or self._has_diverged):
             path = comparison.doubtful.find(keys)
             self._has_diverged |= path is None
+        comparison.has_valid |= path is None
         if path is None and not self.has_valid_command:
             self.has_valid_command = COMMAND_KEY in keys
         return path
+
+    def list_unread_changes(self) -> set[bytes]:
+        """Return the files that have changed since a valid call ran, and that no call is known to have read."""
+        paths = self.edited.union(*(one.foreign for one in self._comparisons.values() if one.has_valid))
+        paths -= self.contents.read
+        keys = set(itertools.chain.from_iterable(uses.iter_all_keys() for uses in self._uses)) if paths else set()
+        return {path for path in paths if keys.isdisjoint(list_covering_keys(Use.READ, path))}
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
         """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
@@ -320,6 +330,8 @@ class History:
         comparison.certain.update(path, certain, self._file_kinds.find_key(path) if is_added else None)
         comparison.doubtful.update(path, doubtful)
         self._note_for_notices(path, events, certain)
+        if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
+            comparison.foreign.add(path)
 
     def _has_existed(self, path: bytes, position: int) -> bool:
         events = self._by_path.get(path, [])
@@ -342,8 +354,6 @@ class History:
     def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
         if certain == {Use.STATUS} and not is_call(events[-1].author):
             self.touched.add(path)
-        if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
-            self.foreign.add(path)
         if Use.WRITTEN in certain and self._is_edited(events):
             self.edited.add(path)
 

@@ -119,6 +119,15 @@ class LocalTasks:
             return True
         return self._is_intact(path, run)
 
+    def has_kept_start(self, path: bytes) -> bool:
+        """Return whether a file to which calls append still has what the earlier runs have left."""
+        if (start := self.outputs[path].start) is None:
+            return False
+        size_bytes, digest = start
+        with contextlib.suppress(OSError):
+            return digest_tail(os.fsdecode(path), size_bytes) == digest
+        return False
+
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
 
@@ -203,13 +212,7 @@ class LocalTasks:
 
     def _has_grown(self, path: bytes, run: int) -> bool:
         """Return whether this run has only appended to an output."""
-        output = self.outputs[path]
-        if output.start is None or output.run > run:
-            return False
-        size_bytes, digest = output.start
-        with contextlib.suppress(OSError):
-            return digest_tail(os.fsdecode(path), size_bytes) == digest
-        return False
+        return self.outputs[path].run <= run and self.has_kept_start(path)
 
     def _holds(self, observation: Observation, run: int) -> bool:
         kind, name, identity = observation.kind, observation.name, observation.identity

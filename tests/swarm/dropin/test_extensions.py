@@ -23,7 +23,7 @@ from tests.swarm.code.projects import collect
 PROGRAM = """
 import json, os, pathlib, traceback, types
 from swarm.content.layout import Layout
-from swarm.functions.file_recorder import FileRecorder
+from swarm.functions.sandbox_recorder import SandboxRecorder
 from swarm.functions.observer import Observer
 
 def load():
@@ -34,7 +34,7 @@ def load():
 
 plain = load()
 layout = Layout(directory=os.getcwd(), home=os.getcwd())
-view = types.SimpleNamespace(layout=layout, recorder=FileRecorder(layout), prefix="", is_importing=False)
+view = types.SimpleNamespace(layout=layout, recorder=SandboxRecorder(layout), prefix="", is_importing=False)
 view.has_directory = lambda _: False
 view.report_unshared = list
 observer = Observer(pathlib.Path("bundle/code").absolute(), view)
