@@ -209,7 +209,7 @@ class FileRecorder(abc.ABC):
     def _on_conversion(self, filename: Any) -> None:
         package = get_package(find_direct_caller())
         if package != "swarm" and package not in sys.stdlib_module_names:
-            self._note_named(os.fsdecode(filename), is_opened=False)
+            self._note_named(os.path.expanduser(os.fsdecode(filename)), is_opened=False)
 
     def _on_system(self, command: Any) -> None:
         self._on_command(None, command)

@@ -190,6 +190,20 @@ def test_without_the_option_an_unfinished_run_is_only_mentioned(caller):
     assert ("--resume" in first.stderr, "--resume" in second.stderr) == (False, True)
 
 
+def test_a_call_runs_again_once_this_machine_has_what_it_has_missed(caller):
+    source = """
+import multiprocessing, os
+def read():
+    return os.environ.get("GAIN"), os.path.exists("gain.ini")
+print(*multiprocessing.Pool().apply(read))
+"""
+    write_files(caller.home, {"misses.py": source})
+    assert caller.run(SWARM, "python", "misses.py").stdout == "None False\n"
+    assert "must come before the script's name" in caller.run(SWARM, "python", "misses.py", "--resume").stderr
+    write_files(caller.home, {"gain.ini": ""})
+    assert caller.run(SWARM, "python", "--resume", "misses.py", GAIN="4").stdout == "4 True\n"
+
+
 def test_running_calls_are_adopted_and_waiting_ones_are_cancelled(caller):
     gate = caller.lab.granted / "gate"
     source = f"""
@@ -306,7 +320,8 @@ pathlib.Path("{}").write_text("100")
 
     run("main.py", "other")
     done = run("./main.py", "n")
-    assert done.stderr.endswith("overwrote: report\nReused the results of 3 of 3 calls.\n"), done.stderr
+    assert "replaced" not in done.stderr  # the records show that no call had read the earlier report
+    assert done.stderr.endswith("Reused the results of 3 of 3 calls.\n"), done.stderr
     done = run("main.py", "n")
     assert done.stdout == "new 100\n", done.stderr
     assert "Reusing 2 of 3 results; n has changed." in done.stderr

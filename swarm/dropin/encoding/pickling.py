@@ -14,6 +14,7 @@ import hashlib
 import importlib
 import importlib.util
 import io
+import operator
 import os
 import pickle
 import pkgutil
@@ -22,10 +23,12 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from importlib.machinery import PathFinder
 from pathlib import Path
 from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final
+from uuid import UUID
 
 import swarm
 from swarm.content.dropin_format import CLOUDPICKLE, FUNCTIONS, VOLATILE, pin
@@ -45,6 +48,7 @@ _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
 _VOLATILE_BYTES: Final = VOLATILE.encode()
 _VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_DIGESTED_BYTES: Final = 10**9
 _MEMMAP_ATTRIBUTES: Final = ("filename", "offset", "mode")
 #: A fork has its own copy of a thread's lock.
@@ -76,6 +80,24 @@ def _sort_set(constant: object) -> object:
 @pin
 def _read_line(text: str) -> int:
     return int(text.removeprefix(VOLATILE))
+
+
+def _reduce_callback_context(context: Any) -> tuple[object, ...]:
+    """Reduce the context that scikit-learn gives to each fit of a search. Its ID and its time differ in every run."""
+    state = vars(context).copy()
+    for name in state.keys() & {"init_time", "root_uuid"}:
+        state[name] = _mark_volatile(state[name])
+    return object.__new__, (type(context),), state
+
+
+@functools.lru_cache(maxsize=4096)
+def _mark_volatile(value: object) -> object:
+    if isinstance(value, UUID):
+        return Reduced(UUID, (Reduced(str.removeprefix, (VOLATILE + value.hex, VOLATILE)),))
+    if type(value) is not datetime or value.tzinfo is not UTC:
+        return value
+    microseconds = Reduced(_read_line, (f"{VOLATILE}{(value - _EPOCH) // timedelta.resolution:032}",))
+    return Reduced(operator.add, (_EPOCH, Reduced(timedelta, (0, 0, microseconds))))
 
 
 def remove_volatile(data: bytes) -> bytes:
@@ -145,6 +167,8 @@ class Pickler(_Base):  # type: ignore[misc]
             return pkgutil.resolve_name, (name,)
         if reduced := self._reduce_definition(value):
             return reduced
+        if kind.__name__ == "CallbackContext" and kind.__module__.startswith("sklearn."):
+            return _reduce_callback_context(value)
         if kind is threading.local:
             return kind, (), vars(value)
         if kind in _LOCKS:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import glob
 import importlib.util
 import math
 import os
@@ -24,7 +25,17 @@ from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
-from swarm.dropin.resuming.records import ABSENT, NOT_A_FILE, Identity, Opened, Record, TaskKey, identify
+from swarm.dropin.resuming.records import (
+    ABSENT,
+    NOT_A_FILE,
+    TOO_LARGE,
+    Identity,
+    Opened,
+    Record,
+    TaskKey,
+    identify,
+    observe,
+)
 from swarm.functions.file_events import READING, Operation
 from swarm.functions.file_recorder import PATH, Commands, FileRecorder
 from swarm.functions.wrappers import find_caller, get_package, is_library, iter_frames, watch_method
@@ -76,6 +87,10 @@ class LocalRecorder(FileRecorder):
         self._temporary: Final[list[str]] = []
         #: The paths that it has named, as they were then. A missing argument, which may be no path, has None.
         self._named: dict[str, Identity | None] = {}
+        #: The same for the directories and patterns that it has given to a C library or a subprocess.
+        self._trees: dict[str, Identity] = {}
+        #: These change all the time, or have too many members.
+        self._skipped_trees: Final = {"/tmp", os.environ.get("HOME"), os.environ.get("TMPDIR")}  # noqa: S108 -- it is only compared
 
     def install(self, *, is_remote: bool) -> None:
         hooks = Hooks(self, _is_program)
@@ -120,6 +135,8 @@ class LocalRecorder(FileRecorder):
         if self._has_moved:
             self._note_arguments()
         self._call = ()
+        if self._trees:
+            self._examine_trees()
         if self._named:
             self._examine_named()
         self.commands = Commands.NONE
@@ -228,8 +245,15 @@ class LocalRecorder(FileRecorder):
             self._add_observation("status" if use is Use.STATUS else "file", path)
 
     def _add_named(self, path: str) -> None:
-        if not self._budget.is_spent and self._named.get(path) is None:
-            self._named[path] = identify(os.fsencode(path), math.inf)
+        if self._budget.is_spent:
+            return
+        name = os.fsencode(path)
+        if self._named.get(path) is None:
+            self._named[path] = identify(name, math.inf)
+        is_tree = self._named[path] == NOT_A_FILE or (self._named[path] == ABSENT and glob.has_magic(path))
+        has_script = self.observations.directory.startswith(os.path.join(path, ""))
+        if is_tree and not (has_script or path in self._trees or path in self._skipped_trees):
+            self._trees[path] = observe("tree", name, math.inf)
 
     def _note_arguments(self) -> None:
         self._has_moved = False
@@ -239,6 +263,18 @@ class LocalRecorder(FileRecorder):
                 with contextlib.suppress(OSError):  # the working directory is gone
                     if _matters(path := os.path.abspath(text)):
                         self._named.setdefault(path, identify(os.fsencode(path), math.inf) if exists else None)
+
+    def _examine_trees(self) -> None:
+        """Count all members of each named directory or pattern, unless the call has written or chosen some."""
+        trees = self._trees
+        self._trees = {}
+        for path, before in trees.items():
+            if before == TOO_LARGE:
+                self._skipped_trees.add(path)
+                continue
+            has_chosen = any(one.startswith(f"{path}/") for one in (*self._named, *self.observations.list_current()))
+            if not has_chosen and observe("tree", os.fsencode(path), math.inf) == before:
+                self._add_observation("tree", path)
 
     def _examine_named(self) -> None:
         """Count each named path as an input or as an output."""

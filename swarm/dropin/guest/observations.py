@@ -56,6 +56,9 @@ class Observations:
         observation = self._latest.get(("file", os.fsencode(path)))
         return observation is not None and observation.identity != ABSENT
 
+    def list_current(self) -> list[str]:
+        return [os.fsdecode(observation.name) for observation in self._current.copy()]
+
     def add(self, kind: str, text: str, *, is_lasting: bool) -> None:
         name = os.fsencode(text)
         identity = observe(kind, name, math.inf)

@@ -167,8 +167,8 @@ class EarlierResults:
                 self._objections[task] = objection
             elif variable := route.find_missed_variable(result):
                 self._objections[task] = f"they need the variable {variable}"
-            elif is_new and route.find_gap(result) is not None:
-                self._objections[task] = "their worker lacked something"
+            elif (gap := route.find_gap(result)) and (is_new or gap.kind):  # a file or a variable may be new
+                self._objections[task] = "their worker lacked something that this machine has"
             else:
                 route.repeat_warnings(result)
                 self._outcomes[task] = Outcomes(route, result, self._place.stream)

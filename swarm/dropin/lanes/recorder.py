@@ -77,7 +77,7 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
     """Name the files that have been found to differ since the last announcement, and say what that has cost."""
     with LOCK:
         causes = {name: function for name, function in _causes.items() if name not in _announced}
-        edited = runs.history.edited - _shown
+        edited = runs.history.edited - _shown - runs.history.list_restored()
         _shown.update(edited)
         names = [*causes, *sorted(set(map(_show, edited)) - causes.keys() - _announced)]
         _announced.update(names)
@@ -244,9 +244,9 @@ def _finish() -> None:
         runs.journal.discard()
     elif error is None and not is_interrupted:
         runs.journal.mark(is_finished=True)
-    runs.journal.note_end()
     if runs.is_resumed:
         _summarize(runs)
+    runs.journal.note_end()
 
 
 def _list_unseen(runs: Runs) -> None:
@@ -261,7 +261,11 @@ def _list_unseen(runs: Runs) -> None:
         touched = set(map(_show, runs.local_tasks.touched))
         if history.has_valid_command:
             touched.update(map(_show, history.touched - history.edited))
+        replaced = {
+            _show(path) for path in history.overwritten if history.has_valid_unknown and not is_script_or_log(path)
+        }
     for heading, names in (
+        ("The previous run replaced these files after calls that may have read them:", replaced),
         ("These files have changed, but no call is known to depend on them:", unread),
         ("Reused calls have run commands, and these files have new times:", touched),
     ):
@@ -273,8 +277,8 @@ def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
     if _program.reused:
         _list_unseen(runs)
-        names = sorted(_show(path) for path in runs.history.overwritten if not is_script_or_log(path))
-        NOTICES.add_names("The reused calls ran before the previous run overwrote", names[:10])
+        names = sorted(map(_show, runs.history.list_restored()))
+        NOTICES.add_names("These outputs had changed, and reused calls have restored them", names[:10])
     names = sorted(map(_show, runs.history.list_repeated_appends()))
     NOTICES.add_names("Calls of both runs appended to these files, so check them for duplicates", names[:10])
     names = sorted(map(_show, runs.history.unconfirmed))

@@ -34,7 +34,7 @@ class Contents:
         self._journal: Final = journal
         self._lock: Final = threading.Lock()
         #: By the path and the stamp.
-        self._digests: Final[dict[tuple[bytes, int, int, int], bytes | None]] = {}
+        self._digests: Final[dict[tuple[bytes, int, int, int, int], bytes | None]] = {}
         for record in journal.records:
             if isinstance(record, Digested):
                 self._digests.update((_stamp(path, one), one.digest) for path, one in record.files.items())
@@ -104,5 +104,5 @@ def digest_version(path: bytes, version: Identity) -> dict[bytes, Identity]:
     return {path: identity}
 
 
-def _stamp(path: bytes, identity: Identity) -> tuple[bytes, int, int, int]:
-    return path, identity.size_bytes, identity.modified_ns, identity.changed_ns
+def _stamp(path: bytes, identity: Identity) -> tuple[bytes, int, int, int, int]:
+    return path, identity.size_bytes, identity.modified_ns, identity.changed_ns, identity.inode

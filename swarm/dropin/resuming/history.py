@@ -128,6 +128,7 @@ class History:
         edited: The files whose content differs from what the previous run left, apart from those that calls return.
         touched: The files that have other times, but the same content, apart from those that calls return.
         has_valid_command: A valid call has run a command, which may have used those times.
+        has_valid_unknown: A call is valid whose uses are unknown.
         overwritten: The files that valid calls saw, and that their program changed afterwards.
         unconfirmed: The files for which it is uncertain whether a killed run has made a worker's append.
     """
@@ -138,6 +139,7 @@ class History:
         self.edited: Final[set[bytes]] = set()
         self.touched: Final[set[bytes]] = set()
         self.has_valid_command = False
+        self.has_valid_unknown = False
         self.overwritten: Final[set[bytes]] = set()
         self.unconfirmed: Final[set[bytes]] = set()
         self._has_own_tasks: Final = any(isinstance(one, Sent) and is_own_task(one.task) for one in journal.records)
@@ -271,6 +273,7 @@ class History:
         """
         comparison = self._compare(position, exemptions)
         if keys is None:
+            self.has_valid_unknown |= not comparison.differing
             edited = (path for path in self.edited if path in comparison.differing)  # the others may be their effects
             return next(itertools.chain(edited, comparison.differing), None)
         path = comparison.certain.find(keys)
@@ -282,10 +285,14 @@ class History:
             self.has_valid_command = COMMAND_KEY in keys
         return path
 
+    def list_restored(self) -> set[bytes]:
+        """Return the edited files that valid calls write again."""
+        return {path for path in self.edited if self._restored.get(path) in self._repeated}
+
     def list_unread_changes(self) -> set[bytes]:
         """Return the files that have changed since a valid call ran, and that no call is known to have read."""
         paths = self.edited.union(*(one.foreign for one in self._comparisons.values() if one.has_valid))
-        paths -= self.contents.read
+        paths.difference_update(self.contents.read, self._restored)
         keys = set(itertools.chain.from_iterable(uses.iter_all_keys() for uses in self._uses)) if paths else set()
         return {path for path in paths if keys.isdisjoint(list_covering_keys(Use.READ, path))}
 
@@ -523,4 +530,4 @@ def _identify_stamp(stamp: Stamp | None) -> Identity:
         return ABSENT
     if stamp is DIRECTORY:
         return NOT_A_FILE
-    return Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns, mode=stamp.mode)
+    return Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns, mode=stamp.mode, inode=stamp.inode)

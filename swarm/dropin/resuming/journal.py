@@ -23,6 +23,8 @@ _SUFFIX: Final = ".journal"
 _UNFINISHED: Final = ".unfinished"
 #: A killed program may have written a file for this long after its last record.
 _LAST_WRITE_NS: Final = 10**9
+#: A pipe such as ``tee`` may write the program's last output this much later.
+_PIPE_NS: Final = 20_000_000
 #: The limit on all journals that are not the latest of their command.
 MAX_OLD_BYTES: Final = 100_000_000
 
@@ -86,7 +88,8 @@ class Journal:
             sys.stdout.flush()
         if self.path is not None:
             with contextlib.suppress(OSError):
-                os.utime(self._descriptor)
+                ended_ns = time.time_ns() + _PIPE_NS
+                os.utime(self._descriptor, ns=(ended_ns, ended_ns))
 
     def discard(self) -> None:
         if self.path is not None:
@@ -112,6 +115,8 @@ class Journal:
                 file.truncate(file.tell())
         elif same:
             self.follows_unfinished = same[0].with_suffix(_UNFINISHED).exists()
+        elif not is_resumed and _has_misplaced_option(ended, directory, arguments):
+            POOL_LOG.warning("No results are reused, because --resume must come before the script's name.")
         self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
         fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
         self.path = path
@@ -199,6 +204,12 @@ def _delete_old(directory: Path, *, own: Path) -> None:
 
 def _choose_previous(ended: Iterable[Path], command: str) -> Path | None:
     return next((one for one in ended if one.name.startswith(command) or one.with_suffix(_UNFINISHED).exists()), None)
+
+
+def _has_misplaced_option(ended: Iterable[Path], directory: str, arguments: Sequence[str]) -> bool:
+    """Return whether the script has got ``--resume``, although there is a run that the option would have resumed."""
+    others = [argument for argument in arguments if argument != "--resume"]
+    return len(others) < len(arguments) and _choose_previous(ended, _name_command(directory, others)) is not None
 
 
 def _delete(path: Path) -> None:

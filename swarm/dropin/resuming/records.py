@@ -6,7 +6,10 @@ A call's ID and an event's position are *serials*: they increase, and their high
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
+import itertools
+import math
 import os
 import posix
 import stat
@@ -27,6 +30,7 @@ PROGRAM: Final = -2
 LENGTH_BYTES: Final = 4
 #: A larger file is recognized only by its times.
 MAX_DIGESTED_BYTES: Final = 256_000_000
+_MAX_TREE: Final = 1000
 #: The kinds of observations of a file: by Python, as a command's operand, and with its times.
 CONTENT_KINDS: Final = ("file", "operand")
 FILE_KINDS: Final = (*CONTENT_KINDS, "status")
@@ -62,10 +66,13 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
     changed_ns: int = 0
     digest: bytes | None = None
     mode: int = 0
+    #: Files that were written together can have the same times. Version 0.4.0 did not record this.
+    inode: int = 0
 
     def has_stamp(self, other: Identity) -> bool:
         is_simultaneous = self.modified_ns == other.modified_ns and self.changed_ns == other.changed_ns
-        return is_simultaneous and self.size_bytes == other.size_bytes
+        is_same_file = self.inode == other.inode or not (self.inode and other.inode)
+        return is_simultaneous and is_same_file and self.size_bytes == other.size_bytes
 
     def matches(self, other: Identity) -> bool:
         return self.digest == other.digest if self.digest and other.digest else self.has_stamp(other)
@@ -73,6 +80,8 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 ABSENT: Final = Identity(-1)
 NOT_A_FILE: Final = Identity(-2)
+#: A tree has this identity if it has more than ``_MAX_TREE`` members.
+TOO_LARGE: Final = Identity(-3)
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -91,7 +100,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Observation(msgspec.Struct, frozen=True, array_like=True):
-    """Something that a local call has read: a ``directory``, a ``variable``, or one of ``FILE_KINDS``."""
+    """Something that a local call has read: a ``directory``, a ``tree``, a ``variable``, or one of ``FILE_KINDS``."""
 
     kind: str
     name: bytes
@@ -252,15 +261,34 @@ def identify(path: bytes, digest_from_ns: float) -> Identity:
     if status.st_ctime_ns >= digest_from_ns and status.st_size <= MAX_DIGESTED_BYTES:
         with contextlib.suppress(OSError):
             digest = digest_pieces(read_file(os.fsdecode(path), 0, status.st_size))
-    return Identity(status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest, status.st_mode)
+    return Identity(status.st_size, status.st_mtime_ns, status.st_ctime_ns, digest, status.st_mode, status.st_ino)
 
 
 def observe(kind: str, name: bytes, digest_from_ns: float) -> Identity:
     """Return the present identity of what an observation names."""
     if kind in FILE_KINDS:
         return identify(name, digest_from_ns)
+    if kind == "tree":
+        return _identify_tree(name)
     try:
         value = os.environb[name] if kind == "variable" else b"/".join(sorted(os.listdir(name)))
     except (KeyError, OSError):
         return ABSENT
     return Identity(0, digest=hashlib.sha256(value).digest())
+
+
+def _identify_tree(pattern: bytes) -> Identity:
+    """Return one identity for a directory, or for the matches of a pattern, and for all that is below them."""
+    paths = [pattern]
+    if not posix.access(pattern, os.F_OK):
+        paths = sorted(itertools.islice(glob.iglob(pattern, recursive=True), _MAX_TREE + 1))
+    digest = hashlib.sha256()
+    for path in paths:
+        if len(paths) > _MAX_TREE:
+            return TOO_LARGE
+        identity = identify(path, math.inf)
+        digest.update(path + msgspec.msgpack.encode(identity))
+        if identity == NOT_A_FILE:
+            with contextlib.suppress(OSError):
+                paths += sorted(os.path.join(path, name) for name in posix.listdir(path) if name != b"__pycache__")
+    return Identity(0, digest=digest.digest())

@@ -34,7 +34,7 @@ from swarm.dropin.resuming.records import (
     Witnessed,
     is_own_task,
 )
-from swarm.dropin.resuming.unseen import iter_changed, iter_recorded
+from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 
@@ -137,7 +137,7 @@ class Runs:
         """Return the files in the working directory that were changed after a run, and that nothing compares."""
         paths = set(iter_changed(os.fsencode(_DIRECTORY), self._pauses[run + 1 :]))
         if paths:
-            paths.difference_update(iter_recorded(self.journal.iter_records()))
+            paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
 
     def _load(self, packages: Mapping[str, str]) -> None:

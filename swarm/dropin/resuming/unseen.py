@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import fnmatch
 import itertools
 import os
 from collections.abc import Collection, Iterable, Iterator
@@ -20,7 +21,8 @@ _MAX_SEARCHED: Final = 50_000
 _ENVIRONMENT_MARKS: Final = frozenset({b"conda-meta", b"pyvenv.cfg"})
 #: Editors and file managers leave these beside the files that the user changes.
 _LITTER_SUFFIXES: Final = (b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
-_CODE_SUFFIXES: Final = (b".py", b"__pycache__")
+#: Code is compared in another way, and a pipe may write a log after the program has ended.
+_UNSEARCHED_SUFFIXES: Final = (b".log", b".py", b"__pycache__", *_LITTER_SUFFIXES)
 
 
 class FileKinds:
@@ -60,16 +62,22 @@ def _find_kind(path: bytes) -> tuple[bytes, bytes]:
     return os.path.dirname(path), os.path.splitext(path)[1]
 
 
-def iter_recorded(records: Iterable[Record]) -> Iterator[bytes]:
-    """Yield the paths that local tasks are known to have read or written."""
+def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> set[bytes]:
+    """Return those of some paths that no local task is known to have read or written."""
+    paths = set(changed)
+    trees: set[bytes] = set()
     for record in records:
         if isinstance(record, Witnessed):
-            yield from record.written
-            yield from (one.name for one in itertools.chain(record.read, *record.own.values()))
+            observations = list(itertools.chain(record.read, *record.own.values()))
+            paths.difference_update(record.written, (one.name for one in observations))
+            trees.update(one.name for one in observations if one.kind == "tree")
+    for tree in trees:
+        paths = {path for path in paths if not (path.startswith(tree + b"/") or fnmatch.fnmatchcase(path, tree))}
+    return paths
 
 
 def iter_changed(directory: bytes, periods_ns: Collection[tuple[int, int]]) -> Iterator[bytes]:
-    """Yield the files below a directory that were last changed in some periods, apart from code and hidden ones."""
+    """Yield the files below a directory that were last changed in some periods, apart from code and logs."""
     pending = collections.deque([directory])
     count = 0
     while pending and count < _MAX_SEARCHED:
@@ -79,8 +87,13 @@ def iter_changed(directory: bytes, periods_ns: Collection[tuple[int, int]]) -> I
             with contextlib.suppress(OSError):  # it is a dangling link
                 if entry.is_dir(follow_symlinks=False):
                     pending.append(entry.path)
-                elif entry.is_file() and any(start < entry.stat().st_ctime_ns < end for start, end in periods_ns):
+                elif entry.is_file() and _was_changed(entry.stat(), periods_ns):
                     yield entry.path
+
+
+def _was_changed(status: os.stat_result, periods_ns: Iterable[tuple[int, int]]) -> bool:
+    has_content = status.st_size > 0  # tee empties its file before the program starts
+    return has_content and any(start < status.st_ctime_ns < end for start, end in periods_ns)
 
 
 def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:
@@ -90,5 +103,6 @@ def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:
         return []
     if any(entry.name in _ENVIRONMENT_MARKS for entry in entries):
         return []
-    skipped = _CODE_SUFFIXES + _LITTER_SUFFIXES
-    return [entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(skipped))]
+    return [
+        entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(_UNSEARCHED_SUFFIXES))
+    ]

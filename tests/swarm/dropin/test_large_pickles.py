@@ -1,14 +1,18 @@
 """Large pickles are hashed and uploaded in pieces, with the same digests as whole ones."""
 
 import hashlib
+import pickle
 import random
-from types import SimpleNamespace
+import sys
+import uuid
+from datetime import UTC, datetime
+from types import ModuleType, SimpleNamespace
 
 import pytest
 
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.content.dropin_format import VOLATILE
-from swarm.dropin.encoding.pickling import digest_stable, remove_volatile
+from swarm.dropin.encoding.pickling import digest_stable, dumps, remove_volatile
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 
 MARK = VOLATILE.encode() + b"0a" * 16
@@ -32,3 +36,18 @@ def test_a_large_pickle_has_the_blocks_of_an_ordinary_input(extra_bytes):
     assert (ref.cid, ref.size_bytes) == (dag.root, len(data))
     assert sorted(block for blocks in requests for block in blocks) == sorted(dag.blocks.items())
     assert all(sum(len(block) for _, block in blocks) < 4 * LEAF_BYTES for blocks in requests)
+
+
+def test_the_context_of_a_scikit_learn_fit_arrives_exactly_and_has_the_same_key_in_every_run(monkeypatch):
+    module = ModuleType("sklearn.callback")
+    module.CallbackContext = type("CallbackContext", (), {"__module__": module.__name__})
+    for name in ("sklearn", module.__name__):
+        monkeypatch.setitem(sys.modules, name, module)
+    keys = set()
+    for task_id in (1, 1, 2):
+        context = module.CallbackContext()
+        vars(context).update(root_uuid=uuid.uuid4(), init_time=datetime.now(UTC), task_id=task_id)
+        data = dumps(context)
+        assert vars(pickle.loads(data)) == vars(context)
+        keys.add(remove_volatile(data))
+    assert len(keys) == 2

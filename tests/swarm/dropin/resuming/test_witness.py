@@ -10,7 +10,7 @@ import pytest
 
 from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.local_tasks import LocalTasks
-from swarm.dropin.resuming.records import Opened, Started, Witnessed, read_records
+from swarm.dropin.resuming.records import Identity, Opened, Started, Witnessed, read_records
 
 PROGRAM = """
 import bz2, functools, io, os, pathlib, pickle, shutil, subprocess, sys, tempfile, time, tokenize, traceback
@@ -200,6 +200,32 @@ with witness.watch_task(("job", 1)), witness.watch_call(0, (len, "data")):
 @pytest.mark.parametrize("call", ["open('data', 'a+')", "open(os.path.expanduser('data'), 'a')"])
 def test_a_file_to_which_calls_append_is_not_their_input(record, call):
     assert record(call)[-1].read == []
+
+
+@pytest.mark.parametrize(
+    ("call", "counts"),
+    [
+        ("os.fsencode('folder')", True),
+        ("os.path.expanduser('folder/*')", True),
+        ("os.system('cat folder/*')", True),
+        ("os.fsencode('folder'); open('folder/data')", False),
+        ("os.system('cd folder; touch output')", False),
+        ("os.system('cd .')", False),
+    ],
+)
+def test_a_directory_or_a_pattern_that_a_call_only_names_counts_as_a_whole(record, tmp_path, call, counts):
+    tasks = load(record(call))
+    assert find_changes(tasks, 0, 1) == [False]
+    (tmp_path / "folder/new").touch()
+    assert find_changes(tasks, 0, 1) == [counts]
+
+
+def test_another_file_with_the_same_size_and_times_is_a_change():
+    assert [Identity(1, 2, 3, inode=4).has_stamp(Identity(1, 2, 3, inode=one)) for one in (0, 4, 5)] == [
+        True,
+        True,
+        False,
+    ]
 
 
 def test_a_local_task_depends_on_the_outputs_that_it_may_have_read(record, tmp_path):
