@@ -48,6 +48,6 @@ def test_the_context_of_a_scikit_learn_fit_arrives_exactly_and_has_the_same_key_
         context = module.CallbackContext()
         vars(context).update(root_uuid=uuid.uuid4(), init_time=datetime.now(UTC), task_id=task_id)
         data = dumps(context)
-        assert vars(pickle.loads(data)) == vars(context)
+        assert vars(pickle.loads(data)) == vars(context)  # noqa: S301
         keys.add(remove_volatile(data))
     assert len(keys) == 2
