@@ -45,6 +45,7 @@ __all__: list[str] = []
 #: The index of calls that are never reused. What they read still counts for later ones.
 UNRECORDED: Final = -1
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared
+_TEMPORARY: Final = "/tmp"  # noqa: S108 -- it is only compared
 #: These modules call the pool's function, which may itself be one that is wrapped.
 _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: After these, a file must be as the calls have left it, so the same call's reads add nothing.
@@ -90,7 +91,7 @@ class LocalRecorder(FileRecorder):
         #: The same for the directories and patterns that it has given to a C library or a subprocess.
         self._trees: dict[str, Identity] = {}
         #: These change all the time, or have too many members.
-        self._skipped_trees: Final = {"/tmp", os.environ.get("HOME"), os.environ.get("TMPDIR")}  # noqa: S108 -- it is only compared
+        self._skipped_trees: Final = {_TEMPORARY, os.environ.get("HOME"), os.environ.get("TMPDIR")}
 
     def install(self, *, is_remote: bool) -> None:
         hooks = Hooks(self, _is_program)
@@ -119,7 +120,7 @@ class LocalRecorder(FileRecorder):
                 self._forget_events()
             self.observations.start_call(call)
             self._call = call
-            self._note_arguments()
+            self._note_arguments(call)
             now = monotonic()
             self._budget.spend(now - started_at)
             self._budget.start_call(now)
@@ -128,19 +129,20 @@ class LocalRecorder(FileRecorder):
     def end_call(self) -> None:
         index = self._index
         self._index = None
+        call = self._call
+        self._call = ()
         if index is None or self._budget.is_spent:
             return
         ended_at = monotonic()
         self._budget.end_call(ended_at)
         if self._has_moved:
-            self._note_arguments()
-        self._call = ()
+            self._note_arguments(call)
         if self._trees:
             self._examine_trees()
         if self._named:
             self._examine_named()
         self.commands = Commands.NONE
-        has_inputs = self._task is not None and self.observations.end_call(index)
+        has_inputs = self._task is not None and self.observations.end_call(index, call)
         if has_inputs or self._overwritten or self._temporary:  # the next call must see the same events
             self._overwritten.clear()
             self._temporary.clear()
@@ -255,9 +257,9 @@ class LocalRecorder(FileRecorder):
         if is_tree and not (has_script or path in self._trees or path in self._skipped_trees):
             self._trees[path] = observe("tree", name, math.inf)
 
-    def _note_arguments(self) -> None:
+    def _note_arguments(self, call: Sequence[object]) -> None:
         self._has_moved = False
-        for text in iter_paths(self._call):
+        for text in iter_paths(call):
             exists = posix.access(text, os.F_OK)
             if exists or PATH.search(text):
                 with contextlib.suppress(OSError):  # the working directory is gone

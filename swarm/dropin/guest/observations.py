@@ -45,7 +45,6 @@ class Observations:
         self._undigested: list[Observation] = []
         self._digests_s = 0.0
         self._inputs: Inputs[Observation] | None = Inputs()
-        self._call: Sequence[object] = ()
         self._arguments: Arguments | None = None
         self._current: set[Observation] = set()
         self._kept: Final[set[Observation]] = set()
@@ -79,13 +78,12 @@ class Observations:
 
     def start_call(self, call: Sequence[object]) -> None:
         """Begin a call, given its function and arguments. It may change them, and so hide that it names an input."""
-        self._call = call or [None]
-        self._arguments = read_arguments(*self._call) if self._divided and self._inputs is not None else None
+        self._arguments = None
+        if self._divided and self._inputs is not None:
+            self._arguments = read_arguments(*call or [None])
 
-    def end_call(self, index: int) -> bool:
+    def end_call(self, index: int, call: Sequence[object]) -> bool:
         """Finish a call, and return whether it has read inputs of its own."""
-        call = self._call
-        self._call = ()
         if self._inputs is None or not (self._current or self._divided):
             return False
         current = self._current
@@ -96,7 +94,7 @@ class Observations:
                 self._keep(observation)
             return False
         paths = {one: os.fsdecode(one.name).removeprefix(self.directory) for one in current}
-        own, lasting = self._inputs.add_call(self._arguments or read_arguments(*call), paths)
+        own, lasting = self._inputs.add_call(self._arguments or read_arguments(*call or [None]), paths)
         for observation in lasting:
             self._keep(observation)
         self._divided.update(own)
