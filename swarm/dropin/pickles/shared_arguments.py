@@ -78,7 +78,9 @@ def find_change(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any], s
     results = search.call(function, [[one] for one in args], {name: [one] for name, one in kwargs.items()})
     if not search.changed:
         return None
-    is_returned = any(id(one) in search.changed for one in _walk(tuple(results), {}))
+    returned = tuple(one for one in _walk(tuple(results), search.shared) if id(one) in search.shared)
+    common = tuple(one for one in returned if id(one) not in search.selected)
+    is_returned = any(id(one) in search.changed for one in _walk(common, {}))
     return Change(next(iter(search.changed.values())), is_returned)
 
 
@@ -108,7 +110,8 @@ def _list_members(value: Any) -> Iterable[object]:
     if kind is MethodType:
         return (value.__self__,)
     is_record = kind.__module__ in ("argparse", "types") or is_own(str(kind.__module__))
-    return _list_members(getattr(value, "__dict__", ())) if is_record and _may_change(value) else ()
+    has_attributes = is_record and kind.__dictoffset__ and _may_change(value)
+    return _list_members(object.__getattribute__(value, "__dict__")) if has_attributes else ()
 
 
 class _Search:
@@ -116,12 +119,17 @@ class _Search:
 
     Attributes:
         changed: The names of the shared objects that are changed, by their IDs.
+        shared: The shared objects that have been reached, by their IDs.
+        selected: The IDs of the records that the call picks with its own argument, as in ``rows[index]``.
     """
 
     def __init__(self, shared: Iterable[object]) -> None:
         self.changed: Final[dict[int, str]] = {}
-        self._shared: Final = {id(one): one for one in shared}
+        self.shared: Final = {id(one): one for one in shared}
+        self.selected: Final[set[int]] = set()
         self._running: Final[list[FunctionType]] = []
+        #: The results of each call that has been followed. Its arguments are kept, so that their IDs stay unique.
+        self._followed: Final[dict[object, tuple[object, list[Any]]]] = {}
 
     def call(self, function: Any, args: list[list[Any]], kwargs: dict[str, list[Any]]) -> list[Any]:
         """Follow a call of the program's code, and return its possible results. Each argument has several too."""
@@ -143,19 +151,22 @@ class _Search:
         if not has_objects or function in self._running or len(self._running) == _MAX_DEPTH:
             return []
         code = function.__code__
-        names = dict(zip(code.co_varnames[: code.co_argcount], args, strict=False))
-        body = _Body(self, function.__globals__, names | kwargs)
-        self._running.append(function)
-        for definition in list_definitions(code):
-            body.run(definition.body if isinstance(definition.body, list) else [ast.Return(definition.body)])
-        self._running.pop()
-        return body.results
+        names = dict(zip(code.co_varnames[: code.co_argcount], args, strict=False)) | kwargs
+        key = function, len(self._running), *((name, *map(id, values)) for name, values in names.items())
+        if key not in self._followed:
+            body = _Body(self, function.__globals__, dict(names))
+            self._running.append(function)
+            for definition in list_definitions(code):
+                body.run(definition.body if isinstance(definition.body, list) else [ast.Return(definition.body)])
+            self._running.pop()
+            self._followed[key] = names, _list_distinct(body.results)
+        return self._followed[key][1]
 
     def adopt(self, owner: object, members: Iterable[Any]) -> list[Any]:
         """Return some members of an object, which are shared if that is."""
         members = list(members)
-        if id(owner) in self._shared:
-            self._shared.update((id(one), one) for one in members)
+        if id(owner) in self.shared:
+            self.shared.update((id(one), one) for one in members)
         return members
 
     def get_attribute(self, owner: object, name: str) -> list[Any]:
@@ -184,7 +195,7 @@ class _Search:
     def note(self, values: Iterable[Any], node: ast.expr) -> None:
         """Note a change to some objects."""
         for value in values:
-            if id(value) in self._shared and _may_change(value) and not issubclass(type(value), _HOLDERS):
+            if id(value) in self.shared and _may_change(value) and not issubclass(type(value), _HOLDERS):
                 self.changed.setdefault(id(value), ast.unparse(node))
 
 
@@ -195,7 +206,7 @@ class _Body:
         self.results: Final[list[Any]] = []
         self._search: Final = search
         self._namespace: Final = namespace
-        self._names: Final = names
+        self._names = names
 
     def run(self, nodes: Iterable[ast.AST]) -> None:
         for node in nodes:
@@ -211,26 +222,27 @@ class _Body:
                     self._search.note(filter(_has_operators_in_place, self._evaluate(target)), target)
                 case ast.For(target, iterable, body) | ast.comprehension(target, iterable, body):
                     self._iterate(target, iterable)
-                    self._run_optional(body)
+                    self._run_either(body, [])
                 case ast.Return(ast.expr() as value):
                     self.results.extend(self._evaluate(value))
                 case ast.Expr(ast.Call() as call):
                     self._call(call, is_statement=True)
                 case ast.If(test, body, otherwise) | ast.While(test, body, otherwise):
                     self._evaluate(test)
-                    self._run_optional(body)
-                    self._run_optional(otherwise)
+                    self._run_either(body, otherwise)
                 case ast.expr():
                     self._evaluate(node)
                 case _:
                     self.run(ast.iter_child_nodes(node))
 
-    def _run_optional(self, nodes: Iterable[ast.AST]) -> None:
-        """Read a block that may be skipped, so that a name may also keep its objects."""
+    def _run_either(self, first: Iterable[ast.AST], second: Iterable[ast.AST]) -> None:
+        """Read two blocks of which only one runs, so that a name may have its objects from either."""
         earlier = dict(self._names)
-        self.run(nodes)
-        for name, values in earlier.items():
-            self._names[name] = list({id(one): one for one in (*values, *self._names[name])}.values())
+        self.run(first)
+        after_first, self._names = self._names, earlier
+        self.run(second)
+        for name, values in after_first.items():
+            self._names[name] = _list_distinct([*self._names.get(name, ()), *values])
 
     def _assign(self, target: ast.expr, values: list[Any]) -> None:
         match target:
@@ -264,17 +276,32 @@ class _Body:
             case ast.Attribute(owner, name):
                 return [one for value in self._evaluate(owner) for one in self._search.get_attribute(value, name)]
             case ast.Subscript(owner, key):
-                self._evaluate(key)
-                return self._get_items(self._evaluate(owner), key)
+                return self._select(owner, key)
             case ast.Call():
                 return self._call(node, is_statement=False)
-            case ast.Tuple(parts) | ast.List(parts) | ast.Dict(values=parts):
-                return [[next(iter(self._evaluate(part)), None) for part in parts]]
+            case ast.Tuple() | ast.List() | ast.Dict():
+                return [self._collect(node)]
+            case ast.IfExp(test, first, second):
+                self._evaluate(test)
+                return self._evaluate(first) + self._evaluate(second)
             case ast.BoolOp(values=parts):
                 return [one for part in parts for one in self._evaluate(part)]
             case _:  # a comprehension binds its names first
                 self.run(reversed(list(ast.iter_child_nodes(node))))
         return []
+
+    def _select(self, owner: ast.expr, key: ast.expr) -> list[Any]:
+        """Return the items that a subscript may select. Several calls often add to one list, but not to one record."""
+        items = self._get_items(self._evaluate(owner), key)
+        if any(id(one) not in self._search.shared for one in self._evaluate(key)):
+            self._search.selected.update(id(one) for one in items if not issubclass(type(one), list | set))
+        return items
+
+    def _collect(self, node: ast.Tuple | ast.List | ast.Dict) -> list[Any]:
+        """Return the members of a new container. The operand of ``**`` is not one of them."""
+        parts = node.values if isinstance(node, ast.Dict) else node.elts
+        values = [next(iter(self._evaluate(part)), None) for part in parts]
+        return list(itertools.compress(values, node.keys)) if isinstance(node, ast.Dict) else values
 
     def _change(self, node: ast.expr) -> None:
         """Note a change to an expression's object, or else to the one that provides it, as with ``table.loc``."""
@@ -333,6 +360,10 @@ class _Body:
             owners = self._list_globals(node.value)
             return [one for owner in owners for one in self._search.get_attribute(owner, node.attr)]
         return []
+
+
+def _list_distinct(values: Iterable[Any]) -> list[Any]:
+    return list({id(one): one for one in values}.values())
 
 
 def _has_operators_in_place(value: object) -> bool:
