@@ -46,6 +46,8 @@ _CACHED_FUNCTION: Final = type(functools.cache(len))
 _CONSTANTS_INDEX: Final = 7
 _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
+#: An earlier pickle of up to this size costs little if a first attempt pickles its objects again.
+_MAX_REPEATED_BYTES: Final = 8000
 _VOLATILE_BYTES: Final = VOLATILE.encode()
 _VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -287,10 +289,11 @@ class Pickled:
         self._value: Final = value
         self._reduce_argument: Final = reduce_argument
         self._earlier: Final[Sequence[Pickled]] = earlier
-        # Looking up each object is slow, and few arguments share any with their function.
-        if len(earlier) <= 1:
+        # Looking up each object is slow, and few arguments share any with their function or with a small part.
+        has_large = any(len(one.data) > _MAX_REPEATED_BYTES for one in earlier[1:])
+        if not has_large:
             self._dump(Pickler(known, inspect))
-        if len(earlier) > 1 or (earlier and self._overlaps(earlier[0])):
+        if has_large or any(map(self._overlaps, earlier)):
             self._dump(_ReferringPickler(known, inspect, earlier))
 
     @functools.cached_property
@@ -300,8 +303,8 @@ class Pickled:
         found = {key: index for key, (index, one) in memo.items() if _has_identity(one)}
         return found | {id(self._value): None}
 
-    def _overlaps(self, function: Pickled) -> bool:
-        return len(function.references) > 1 and not function.references.keys().isdisjoint(self._pickler.memo.copy())
+    def _overlaps(self, other: Pickled) -> bool:
+        return len(other.references) > 1 and not other.references.keys().isdisjoint(self._pickler.memo.copy())
 
     def _dump(self, pickler: Pickler) -> None:
         for other in self._earlier:

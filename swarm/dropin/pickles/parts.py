@@ -134,8 +134,7 @@ class CallPickler:
             self._link(0, function, self._pickle((function, self._scope), 0))
         count = 1
         if shared:
-            if len(chain) == 1 or chain[1].value is not shared:
-                self._link(1, shared, self._pickle(shared, 1))
+            self._link_shared(shared)
             count += 1
         if are_plain(args, kwargs):
             data = pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL)
@@ -160,6 +159,16 @@ class CallPickler:
 
     def _pickle(self, value: object, count: int) -> Pickled:
         return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]], self._reduce_argument)
+
+    def _link_shared(self, shared: Sequence[object]) -> None:
+        """Make some objects the part after the function. If the last chunk had the same ones, its pickles are kept."""
+        last = self._chain[1].value if len(self._chain) > 1 else None
+        if last is shared:
+            return
+        if type(last) is list and list(map(id, last)) == list(map(id, shared)):
+            self._chain[1] = self._chain[1]._replace(value=shared)
+        else:
+            self._link(1, shared, self._pickle(shared, 1))
 
     def _link(self, position: int, value: object, pickled: Pickled) -> None:
         self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data))]
