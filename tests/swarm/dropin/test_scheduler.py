@@ -14,8 +14,10 @@ from swarm.dropin.lanes.calls import Call, Context, FutureReceiver
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.lanes.routes import LocalPickledRoute
 from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.notices import Caveats
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pickles.shared_arguments import Change
 from swarm.dropin.scheduler import Scheduler
 from swarm.functions.definitions import define_plain
 from swarm.model import Reason, Status
@@ -69,7 +71,7 @@ def schedule(count):
     return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
 
 
-def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1):
+def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1, change=None):
     shipment = Shipment(
         definition=define_plain(ignore),
         route=Route(name=name, is_task=False),
@@ -86,8 +88,9 @@ def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksiz
     receivers = [FutureReceiver(ignore) for _ in range(count)]
     data = pickle.dumps(((), {}))
     fields = {"index": 0, "is_fixed": is_fixed, "is_alone": False, "size_bytes": 0, "map_key": None}
+    fields["change"] = change
     calls = [
-        Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, **fields)
+        Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, place=index, **fields)
         for index, receiver in enumerate(receivers)
     ]
     scheduler.reserve(calls)
@@ -271,6 +274,15 @@ def test_the_rest_of_a_fixed_chunk_follows_a_discarded_call():
     submit(Scheduler(own, workers), 3, is_fixed=True)
     workers.running.popitem()[1](Outcome(finished={0: discard}, count=1, has_failed=True))
     assert ([len(group.calls) for group in own.running], workers.running) == ([3], {})
+
+
+@pytest.mark.parametrize(("finished", "warnings"), [(3, 0), (1, 1)])
+def test_a_chunk_whose_calls_change_a_shared_argument_gets_a_warning_if_it_is_divided(finished, warnings):
+    workers, caveats = FakeLane("workers"), Caveats()
+    with caveats.hold():
+        submit(Scheduler(FakeLane("own"), workers), 3, is_fixed=True, change=Change("seen", is_returned=False))
+        workers.finish_first(finished)
+    assert ["module.function() changes seen" in message for message in caveats.held] == [True] * warnings
 
 
 def test_an_own_group_never_has_calls_of_two_chunks():
