@@ -131,6 +131,7 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
         return
     function = _resolve(target)
     is_repeated = function is abc.ABCMeta.register and site.passes_own_code()  # ``Definitions`` does that
+    is_repeated |= name == "setLevel"  # the levels of all loggers are sent, also of one that a call has returned
     if is_repeated or _EXCLUDED.match(str(getattr(function, "__module__", None))):
         return
     if is_used(target.module):

@@ -10,7 +10,7 @@ from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
 
 LIBRARY = """
-import threading
+import logging, threading
 LIMIT = 1
 UNCHANGED = 1
 OPTIONS = {"style": "plain", "nested": {"depth": 1}, "backend": object()}
@@ -65,6 +65,9 @@ def log_in(user, password):
     global _user
     _user = (user, password)
 
+def get_logger():
+    return logging.getLogger("lib")
+
 def get_table():
     return RETURNED
 
@@ -110,10 +113,12 @@ lib.units.put("mile", 1609)
 lib.add_late("name")
 table = lib.get_table()
 table["y"] = 2
+lib.get_logger().setLevel(10)
 lib.open_window()
 lib.close_window(1)
 
 sites = list(list_sites(set(), lambda _: True))
+assert not any(site.is_setter and not site.variables for site in sites)
 variables = [variable for site in sites for variable in site.variables]
 found = {}
 for change in find_changes(variables, lambda function: function()):
