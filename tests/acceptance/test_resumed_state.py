@@ -134,15 +134,19 @@ def test_only_an_edit_that_calls_can_see_repeats_them(user):
 
 
 STAGES = """
-import multiprocessing, os, sys, warnings
+import logging, multiprocessing, os, sys, warnings
 sys.path.append(sys.path[0] + "/site-packages")
 import physics
+def start_logging():
+    logging.basicConfig(level=logging.INFO)
 def draw(number):
+    start_logging()
     warnings.filterwarnings("ignore")
     physics.OPTIONS.update(dpi=300)
     physics.set_precision(number)
     physics.plot()
 def count(_):
+    logging.debug("counting")
     return os.getpid()
 def draw_again(digits):
     physics.OPTIONS.update(dpi=72)

@@ -44,10 +44,12 @@ class _Source(NamedTuple):
 
     Attributes:
         is_needed: The calls that set it must run in every run. Otherwise, they only set it for themselves.
+        is_constant: It does not depend on their arguments, so it only matters that there has been such a call.
     """
 
     name: str
     is_needed: bool = True
+    is_constant: bool = False
 
 
 @attrs.define(eq=False)
@@ -123,7 +125,7 @@ class Inheritance:
     def _digest_sources(self, function: _Function) -> bytes:
         """Return the digest of the earlier calls whose state a function's next call reads, if there are any."""
         histories = []
-        for source, (name, is_needed) in function.sources.items():
+        for source, (name, is_needed, is_constant) in function.sources.items():
             if not (source.history or source is function):
                 continue
             is_preparing = is_needed and source is not function
@@ -134,8 +136,9 @@ class Inheritance:
                 )
                 if is_preparing:
                     self._runs.journal.add(Prepares(source.name, name))
+            history = name if is_constant else source.history
             # A result that has lacked the state must not pass for one that had it.
-            histories.append(os.urandom(DIGEST_BYTES) if is_preparing and source.is_reused else source.history)
+            histories.append(os.urandom(DIGEST_BYTES) if is_preparing and source.is_reused else history)
         return digest_value(histories)[:DIGEST_BYTES] if histories else b""
 
     def _find_objection(self, call: Call, function: _Function, attempt: Attempt) -> str | None:
@@ -196,7 +199,8 @@ class Inheritance:
                 found = [one for one in writer.settings or () if self._is_affected(reader, one)]
                 if found and writer not in reader.sources:
                     setting = min(found, key=lambda one: (not one.is_needed, str(one)))
-                    reader.sources[writer] = _Source(str(setting), setting.is_needed)
+                    is_constant = all(one.is_constant for one in found)
+                    reader.sources[writer] = _Source(str(setting), setting.is_needed, is_constant)
 
     def _is_affected(self, function: _Function, setting: Setting) -> bool:
         """Return whether a function can reach a setting's library, and does not set the same itself."""

@@ -6,6 +6,7 @@ They are found as those of the program are. Their values are not known, so only 
 from __future__ import annotations
 
 import ast
+import itertools
 import re
 import sys
 from collections.abc import Iterator
@@ -36,12 +37,14 @@ class Setting(NamedTuple):
     Attributes:
         words: Its keywords and texts, which tell the options of one library apart.
         is_needed: The call exists for its sake, or has computed its value. Otherwise, the call sets it for itself.
+        is_constant: Every call sets it to the same value, whatever its arguments are.
     """
 
     target: Variable
     action: Action
     words: frozenset[str]
     is_needed: bool
+    is_constant: bool = False
 
     @property
     def package(self) -> str:
@@ -65,18 +68,39 @@ def list_settings(function: Any, effects: Effects) -> Iterator[Setting]:
         use = Use(path, Action.CALL, 0, "", is_imported=True, argument_count=1, is_statement=True)
         yield from (Setting(target, use.action, frozenset(), True) for _, target in _list_targets(module, [use]))
     is_set_up = type(function) is FunctionType and _only_sets_up(function)
+    constant = set(_list_constant_lines(function))
     for one in effects.functions:
         for definition in list_definitions(one.__code__):
-            yield from _list_statements(one, definition, is_set_up=is_set_up)
+            yield from _list_statements(one, definition, constant, is_set_up=is_set_up)
 
 
-def _list_statements(function: FunctionType, definition: Any, *, is_set_up: bool) -> Iterator[Setting]:
+def _list_constant_lines(function: Any) -> Iterator[tuple[FunctionType, int]]:
+    """Yield the lines without local names that precede a function's first block, and those of the helpers there."""
+    if type(function) is not FunctionType or not is_own(function.__globals__.get("__name__", "")):
+        return
+    local = {*function.__code__.co_varnames, *function.__code__.co_cellvars, *function.__code__.co_freevars}
+    for definition in list_definitions(function.__code__):
+        body = definition.body if isinstance(definition.body, list) else []
+        for statement in itertools.takewhile(
+            lambda one: not (hasattr(one, "body") or isinstance(one, ast.Match)), body
+        ):
+            if local.isdisjoint(one.id for one in ast.walk(statement) if isinstance(one, ast.Name)):
+                yield function, statement.lineno
+            match statement:
+                case ast.Expr(ast.Call(ast.Name(name))):
+                    yield from _list_constant_lines(function.__globals__.get(name))
+
+
+def _list_statements(
+    function: FunctionType, definition: Any, constant: set[tuple[FunctionType, int]], *, is_set_up: bool
+) -> Iterator[Setting]:
     code = function.__code__
     local = {*code.co_varnames, *code.co_cellvars, *code.co_freevars}
     uses = [use for use in list_file_uses(code.co_filename) if definition.lineno <= use.line <= definition.end_lineno]
     for use, target in _list_targets(function.__globals__["__name__"], uses):
         is_computed = not local.isdisjoint(use.sources)
-        setting = Setting(target, use.action, _list_words(definition, use.line), is_computed or is_set_up)
+        words = _list_words(definition, use.line)
+        setting = Setting(target, use.action, words, is_computed or is_set_up, (function, use.line) in constant)
         is_quiet = str(target) in _REPORTING and not is_computed and setting.words.isdisjoint(_RAISING)
         if not (is_quiet or (setting.package == "warnings" and "catch_warnings" in code.co_names)):
             yield setting
