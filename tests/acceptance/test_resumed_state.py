@@ -67,7 +67,7 @@ def find_action(category):
 def compute(_):
     action = find_action(UserWarning)
     left = [physics.MASS, physics._steps, find_action(RuntimeWarning), logging.getLogger("lab").level]
-    conda = subprocess.getoutput("cd $(echo conda)/conda-meta; ls ffmpeg*")
+    conda = subprocess.getoutput("cd $(echo con)da/conda-meta; ls ffmpeg*")  # a named directory would be recorded
     level = logging.getLogger().getEffectiveLevel()
     found = [physics.G, physics.OPTIONS["dpi"], physics._precision, action, level, FACTOR, conda]
     return [*found, *left, physics.UNITS["length"]], os.urandom(8).hex()
@@ -134,15 +134,19 @@ def test_only_an_edit_that_calls_can_see_repeats_them(user):
 
 
 STAGES = """
-import multiprocessing, os, sys, warnings
+import logging, multiprocessing, os, sys, warnings
 sys.path.append(sys.path[0] + "/site-packages")
 import physics
+def start_logging():
+    logging.basicConfig(level=logging.INFO)
 def draw(number):
+    start_logging()
     warnings.filterwarnings("ignore")
     physics.OPTIONS.update(dpi=300)
     physics.set_precision(number)
     physics.plot()
 def count(_):
+    logging.debug("counting")
     return os.getpid()
 def draw_again(digits):
     physics.OPTIONS.update(dpi=72)
