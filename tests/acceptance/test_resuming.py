@@ -287,7 +287,7 @@ def test_the_pool_names_a_changed_file_that_only_a_subprocess_has_opened(caller)
     source = """
 import os, pathlib, swarm
 def read(name):
-    return open(name).read() + os.popen("cat setting?.ini").read()
+    return open(name).read() + os.popen("name=settings; cat $name.ini").read()
 print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
 pathlib.Path("report").write_text("done")
 """

@@ -76,6 +76,8 @@ def check_paid_job_balances(
         wait_for_all("paid")
 
     link = root.join_link  # a later invite would be lost
+    # A ledger that has never reached the chain has no nonce with which to compare the chain's.
+    until(lambda: root.process.events("sender_claimed"), "the claim on the key", guard=[root.process])
     go_back = take_copy(root)
     alice = scene.worker(root, *LOCAL, name="alice", link=link)
     pay_out()
