@@ -15,6 +15,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import attrs
+import psutil
 import structlog
 
 from rendezvous.alerts.board import Alerts
@@ -344,6 +345,7 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
     """
     existing = await read_money(ledger, MoneyReader.sender, chain.payer)
     number, block_hash, balance_wei, nonce = 0, "", 0, 0
+    may_have_paid = False
     if existing is None:
         number = await chain.final()
         balance_wei = await chain.balance_wei(number)
@@ -357,6 +359,9 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
         check_results([block, latest])
         block_hash = block["hash"]
         nonce = max(int(latest, 16), 0 if isinstance(pending, RpcError) else int(pending, 16))
+        if nonce:  # tasks that are newer than this process cannot have been paid
+            started_at = psutil.Process().create_time()
+            may_have_paid = await read_money(ledger, MoneyReader.has_paid_tasks_without_sender, before=started_at)
     else:
         check_same(existing, chain.contract, chain_id)
     op = ClaimSender(
@@ -369,6 +374,7 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
         anchor_hash=block_hash,
         balance_wei=balance_wei,
         takes_over=ledger.cluster.exclusive,
+        may_have_paid=may_have_paid,
     )
     result = await ledger.call(op)
     if isinstance(result, SenderHeld):

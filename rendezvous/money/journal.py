@@ -14,6 +14,7 @@ import msgspec
 
 from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.rollback import CheckNonce, check_nonce
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import gas, ops
 from rendezvous.money.allowances import return_charge
@@ -236,6 +237,8 @@ def claim_sender(tx: Transaction, op: ops.ClaimSender) -> ops.Sender | SenderHel
             anchor_hash=op.anchor_hash,
             balance_wei=str(op.balance_wei),
         )
+        if op.may_have_paid:
+            check_nonce(tx, CheckNonce(payer=op.address, nonce=op.nonce, has_conflict=True))
     elif claim.holder not in (None, op.holder) and claim.for_s > 0 and not op.takes_over:
         return claim
     else:

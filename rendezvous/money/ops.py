@@ -316,6 +316,9 @@ class ClaimSender(Operation[Sender | SenderHeld], frozen=True, kw_only=True):
     balance_wei: Wei
     #: Ignore an unexpired claim, because its holder is known to be down or to have lost the leader role.
     takes_over: bool = False
+    #: The key's transactions may have paid for the ledger's tasks, if that is a copy from before its first claim. That
+    #: claim adopts the chain's nonce, so no later check would notice. It therefore starts a recovery.
+    may_have_paid: bool = False
 
 
 class Item(Value, frozen=True, kw_only=True):

@@ -366,6 +366,14 @@ class MoneyReader:
         """
         return dict(self._database.rows(sql, payer=payer))
 
+    def has_paid_tasks_without_sender(self, *, before: float) -> bool:
+        """Return True if the ledger has never used a key, although it had paid tasks before a given time."""
+        sql = """
+            SELECT 1 FROM tasks
+            WHERE NOT EXISTS (SELECT 1 FROM senders) AND reward_wei <> '0' AND created_at < :before LIMIT 1
+        """
+        return bool(self._database.rows(sql, before=before))
+
     def has_channels(self, payer: Address) -> bool:
         return bool(self._database.rows("SELECT payee FROM channels WHERE payer = :payer LIMIT 1", payer=payer))
 

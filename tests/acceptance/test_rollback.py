@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import shutil
+import sqlite3
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -76,7 +78,7 @@ def check_paid_job_balances(
         wait_for_all("paid")
 
     link = root.join_link  # a later invite would be lost
-    # A ledger that has never reached the chain has no nonce with which to compare the chain's.
+    # Otherwise, it would be left to chance whether the copy has the key.
     until(lambda: root.process.events("sender_claimed"), "the claim on the key", guard=[root.process])
     go_back = take_copy(root)
     alice = scene.worker(root, *LOCAL, name="alice", link=link)
@@ -106,6 +108,17 @@ def check_paid_job_balances(
 @pytest.mark.parametrize("settle", ["task", "channel"])
 def test_paid_job_balances_after_a_copied_directory_is_put_back(scene: Scene, paid: Paid, settle: str) -> None:
     check_paid_job_balances(scene, paid, settle)
+
+
+@pytest.mark.parametrize("settle", ["task", "channel"])
+def test_paid_job_balances_after_a_copy_without_the_key_is_put_back(scene: Scene, paid: Paid, settle: str) -> None:
+    def take_copy(root: Root) -> Callable[[], None]:
+        put_back = copy_directory(root)
+        with contextlib.closing(sqlite3.connect(root.data.with_name("copy") / "ledger.sqlite")) as ledger, ledger:
+            ledger.execute("DELETE FROM senders")  # as if the root had not reached the chain yet
+        return put_back
+
+    check_paid_job_balances(scene, paid, settle, take_copy=take_copy)
 
 
 @pytest.mark.parametrize("settle", ["task", "channel"])
