@@ -19,7 +19,7 @@ from tests.acceptance.harness import PROJECT, Root, Scene, Worker, command
 from tests.package_index import Index
 from tests.patience import TEST_TIMEOUT_S
 
-COMMITS: Final = {"0.2.0": "d1a8c662", "0.3.0": "9d0fdfe1", "0.4.0": "ddb40dd8"}
+COMMITS: Final = {"0.2.0": "d1a8c662", "0.3.0": "9d0fdfe1", "0.4.0": "ddb40dd8", "0.5.0": "7c85d8cc"}
 
 
 def extract_release(version: str, directory: Path) -> Path:
