@@ -344,8 +344,8 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     show_default=True,
     help="Number of workers that can use the link.",
 )
-@click.option("--expires-in", default="7d", show_default=True, help="Time until the link expires.")
-@click.option("--url", help="The root's URL.  [default: its last known URL]")
+@click.option("--expires-in", metavar="TIME", default="7d", show_default=True, help="Time until the link expires.")
+@click.option("--url", metavar="URL", help="The root's URL.  [default: its last known URL]")
 @click.option(
     "--trusted",
     is_flag=True,
@@ -602,7 +602,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
     ],
 )
 @options("data", "ledger", "ipfs", "store")
-@click.option("--min-age", default="1h", show_default=True, help="Delete only blocks older than this.")
+@click.option("--min-age", metavar="TIME", default="1h", show_default=True, help="Delete only blocks older than this.")
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
     """Delete stored blocks that no result or input references."""
     from rendezvous.store.collect import collect

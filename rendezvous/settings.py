@@ -134,12 +134,14 @@ class RootSettings:
         "directory for keys, the ledger and results; the default follows XDG_DATA_HOME",
         default=DEFAULT_DATA,
         parse=directory,
+        metavar="DIRECTORY",
         in_data_home=True,
     )
     bind: Bind = setting(
         "host and port of the API and dashboard; [::]:PORT accepts IPv4 and IPv6, and port 0 picks a free port",
         default=Bind(host="127.0.0.1", port=8765),
         parse=parse_bind,
+        metavar="HOST:PORT",
     )
     public_url: str | None = setting(
         "URL at which workers and requesters reach the root", default=None, parse=_root_url
@@ -152,6 +154,7 @@ class RootSettings:
     trusted_proxy: tuple[Network, ...] = setting(
         "IP address or network of a proxy whose X-Forwarded-For header is trusted; can be repeated",
         parse=_network,
+        metavar="IP|NETWORK",
         many=True,
     )
     name: str | None = setting("name of the swarm; defaults to the host name", default=None, parse=_name)
@@ -161,12 +164,16 @@ class RootSettings:
         parse=choice("invite", "allowlist", "open"),
     )
     allow: tuple[str, ...] = setting(
-        "Ethereum address of a worker to accept with --admission allowlist; can be repeated", parse=_address, many=True
+        "Ethereum address of a worker to accept with --admission allowlist; can be repeated",
+        parse=_address,
+        metavar="ADDRESS",
+        many=True,
     )
     ledger: str | None = setting(
         "database URL, such as postgresql://HOST/NAME; defaults to SQLite in the data directory",
         default=None,
         parse=text,
+        metavar="URL",
     )
     host_rate: float = setting(
         "request rate limit per host, shared by all workers; 0 means no limit",
@@ -184,6 +191,7 @@ class RootSettings:
         "time zone and working hours for the workers in a region, such as eu=Europe/Berlin,08:00-22:00; "
         "other regions are unrestricted; can be repeated",
         parse=parse_hours,
+        metavar="REGION=HOURS",
         many=True,
     )
     newcomer_budget: int = setting(
@@ -194,11 +202,13 @@ class RootSettings:
     tier: tuple[tuple[str, float], ...] = setting(
         "a tier and its share of granted tasks, as NAME=SHARE; defaults to interactive=70 and bulk=30; can be repeated",
         parse=_tier,
+        metavar="NAME=SHARE",
         many=True,
     )
     intake: tuple[str, ...] = setting(
         "Redis queue to import tasks from, such as redis://127.0.0.1:6379/0?queue=pages; can be repeated",
         parse=text,
+        metavar="URL",
         many=True,
         secret=True,
     )
@@ -212,6 +222,7 @@ class RootSettings:
         "redis://127.0.0.1:6379/0; --host-rate sets the rate",
         default=None,
         parse=text,
+        metavar="URL",
         secret=True,
     )
     first_lease: float = setting(
@@ -258,11 +269,13 @@ class RootSettings:
         "S3 location that stores results instead of the data directory, such as s3://bucket/prefix",
         default=None,
         parse=_bucket_url,
+        metavar="URL",
     )
     ipfs: str | None = setting(
         "multiaddr of a Kubo RPC API that stores results instead of the data directory",
         default=None,
         parse=text,
+        metavar="MULTIADDR",
     )
     allow_private: bool = setting(
         "allow robots.txt requests and previews to access this machine and private networks",
@@ -278,13 +291,17 @@ class RootSettings:
         "PEM file with additional CA certificates to trust for robots.txt and previews", default=None, parse=directory
     )
     contact: str | None = setting(
-        "contact URL or email address for site owners, sent in the User-Agent header", default=None, parse=text
+        "contact URL or email address for site owners, sent in the User-Agent header",
+        default=None,
+        parse=text,
+        metavar="URL|MAIL",
     )
     signature_agent: str | None = setting(
         "sign requests with Web Bot Auth and publish the keys at this origin, such as "
         "https://bots.example; sites must be able to reach the root there",
         default=None,
         parse=_domain,
+        metavar="URL",
     )
     signature_agent_form: SignatureAgentForm = setting(
         "format of the Signature-Agent header: dictionary follows the current Web Bot Auth draft, but "
@@ -293,7 +310,9 @@ class RootSettings:
         parse=choice("dictionary", "string"),
     )
     p2p: bool = setting("run a libp2p peer for gossip and discovery", default=True, parse=switch)
-    p2p_listen: tuple[str, ...] = setting("multiaddr for the peer to listen on; can be repeated", parse=text, many=True)
+    p2p_listen: tuple[str, ...] = setting(
+        "multiaddr for the peer to listen on; can be repeated", parse=text, metavar="MULTIADDR", many=True
+    )
     dht: bool = setting("discover peers through the DHT", default=True, parse=switch)
     mdns: bool = setting(
         "discover peers on the local network, unless listening only on loopback", default=True, parse=switch
@@ -307,17 +326,20 @@ class RootSettings:
         "JSON-RPC URL of an Ethereum node; required for payments",
         default=None,
         parse=_url,
+        metavar="URL",
         secret=True,
     )
     contract: str | None = setting(
         "address of the escrow contract; defaults to the one deployed from the data directory",
         default=None,
         parse=_address,
+        metavar="ADDRESS",
     )
     public_rpc: str | None = setting(
         "JSON-RPC URL advertised to workers; defaults to --rpc if both the node and the root are on loopback",
         default=None,
         parse=_url,
+        metavar="URL",
     )
     chain_key: Path | None = setting(
         "encrypted keystore of the payer key; defaults to wallet.json in the data directory",
@@ -331,10 +353,11 @@ class RootSettings:
         "number of later blocks after which a transaction is final, or `finalized` to use the chain's own finality",
         default=12,
         parse=_finality,
+        metavar="N|finalized",
         unit="blocks",
     )
     max_fee: float = setting(
-        "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
+        "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), metavar="GWEI", unit="gwei"
     )
     max_gas_per_transaction: int | None = setting(
         "pause sending while one transaction's gas could cost more than this; the default, 0.05eth, applies only to "
@@ -358,6 +381,7 @@ class RootSettings:
         "Slack, Discord or other webhook URL that is notified when an alert starts or ends",
         default=None,
         parse=_url,
+        metavar="URL",
         secret=True,
     )
     alert_secret_file: Path | None = setting(
@@ -367,6 +391,7 @@ class RootSettings:
         "alert if a worker's recent success rate falls below this fraction; 0 disables the alert",
         default=_ALARMS.success,
         parse=number(0.0, 1.0),
+        metavar="FRACTION",
     )
     alert_queue_age: float = setting(
         "alert if the oldest ready task has waited this long; 0 disables the alert",
@@ -388,6 +413,7 @@ class RootSettings:
         "also serve /metrics without authentication on this host and port, such as 127.0.0.1:9464",
         default=None,
         parse=parse_bind,
+        metavar="HOST:PORT",
     )
     ready_file: Path | None = setting(
         "write the root's URL and join link to this JSON file once it is ready", default=None, parse=directory
@@ -396,12 +422,14 @@ class RootSettings:
         "directory, s3://BUCKET/PREFIX or postgresql://USER@HOST/DATABASE to which schedules may write their results; "
         "{owner} stands for the requester's name; can be repeated",
         parse=parse_allowed_output,
+        metavar="DIRECTORY|URL",
         many=True,
         secret=True,
     )
     trusted_worker: tuple[str, ...] = setting(
         "Ethereum address of a worker that may run --trusted-only jobs and settle spot checks; can be repeated",
         parse=_address,
+        metavar="ADDRESS",
         many=True,
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))

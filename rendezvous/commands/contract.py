@@ -57,6 +57,7 @@ def contract() -> None:
 )
 @click.option(
     "--exit-delay",
+    metavar="TIME",
     default="1d",
     show_default=True,
     help="Time that workers have to redeem vouchers when a channel is closing. Cannot be changed later.",

@@ -50,7 +50,9 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @options("data")
-        @click.option("--url", help="The root's URL.  [default: the local URL of the data directory's root]")
+        @click.option(
+            "--url", metavar="URL", help="The root's URL.  [default: the local URL of the data directory's root]"
+        )
         @click.option(
             "--key-file",
             type=click.Path(path_type=Path),
@@ -154,8 +156,8 @@ def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path
         raise ConfigurationError(f"{key_file}: {exc.strerror}", hint="pass an operator key with --key-file") from exc
 
 
-_host_option = click.option("--host", help="Apply only to this host.")
-_job_option = click.option("--job", help="Apply only to this job.")
+_host_option = click.option("--host", metavar="HOST", help="Apply only to this host.")
+_job_option = click.option("--job", metavar="JOB", help="Apply only to this job.")
 
 
 @_command(
@@ -199,7 +201,7 @@ def _format_target(response: dict[str, Any]) -> str:
 )
 @click.argument("worker")
 @click.argument("host")
-@click.option("--for", "for_", default="30m", show_default=True, help="Duration of the quarantine.")
+@click.option("--for", "for_", metavar="TIME", default="30m", show_default=True, help="Duration of the quarantine.")
 @_required_reason
 def quarantine(api: ApiHttp, worker: str, host: str, for_: str, why: str) -> None:
     """Temporarily exclude a worker from a host.

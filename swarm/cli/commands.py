@@ -62,8 +62,9 @@ def cli() -> None:
 
     To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'.
 
-    To add machines, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code' command that it
-    prints on the others.
+    To use machines that you can log in to, run 'swarm python --on HOST,HOST SCRIPT'. To share machines with other
+    people, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code' command that it prints on
+    the others.
 
     To crawl a site, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with the same
     arguments.

@@ -37,14 +37,16 @@ _DATA: Final = "a data directory"
 class _WorkerPaths:
     """The data directory setting of a worker."""
 
-    data: Path = setting(_DATA, default=DEFAULT_DATA, parse=directory, in_data_home=True)
+    data: Path = setting(_DATA, default=DEFAULT_DATA, parse=directory, metavar="DIRECTORY", in_data_home=True)
 
 
 @attrs.frozen(kw_only=True)
 class _RootPaths(_WorkerPaths):
     """The data directory setting of a root."""
 
-    data: Path = setting(_DATA, default=DEFAULT_DATA.with_name("root"), parse=directory, in_data_home=True)
+    data: Path = setting(
+        _DATA, default=DEFAULT_DATA.with_name("root"), parse=directory, metavar="DIRECTORY", in_data_home=True
+    )
 
 
 def plan(

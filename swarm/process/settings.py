@@ -84,6 +84,7 @@ _BYTE_UNITS: Final = {
 _TIME_UNITS: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "min": 60.0, "h": 3600.0, "d": 86_400.0}
 
 S = TypeVar("S")
+_Parser = TypeVar("_Parser", bound=Callable[..., Any])
 
 
 @attrs.frozen(kw_only=True)
@@ -104,7 +105,7 @@ class Declared:
         hidden: Whether to omit the option from ``--help``.
         choices: The valid values, if there is a fixed set.
         in_data_home: Whether the default directory moves from ``~/.local/share`` to ``XDG_DATA_HOME`` if that is set.
-        metavar: The name of the value in ``--help``. The default is the option's last word.
+        metavar: The name of the value in ``--help``. The default is that of the parser, such as ``SIZE``.
     """
 
     field: str
@@ -203,6 +204,7 @@ def declared(section: type, *, prefix: str = ENVIRONMENT_PREFIX) -> tuple[Declar
 def _declare(field: attrs.Attribute[Any], prefix: str) -> Declared:
     arguments = dict(field.metadata[_METADATA])
     option = arguments.pop("option") or field.name.replace("_", "-")
+    arguments["metavar"] = arguments["metavar"] or getattr(arguments["parse"], "metavar", None)
     return Declared(
         field=field.name,
         option=option,
@@ -298,6 +300,16 @@ def nearest(name: str, known: Collection[str]) -> str | None:
 # ── parsers ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def _with_metavar(metavar: str) -> Callable[[_Parser], _Parser]:
+    """Name a parser's kind of value for ``--help``."""
+
+    def decorate(parse: _Parser) -> _Parser:
+        parse.metavar = metavar  # type: ignore[attr-defined]
+        return parse
+
+    return decorate
+
+
 def text(given: str) -> str:
     """Parse a non-empty string."""
     if not given.strip():
@@ -305,6 +317,7 @@ def text(given: str) -> str:
     return given.strip()
 
 
+@_with_metavar("FILE")
 def directory(given: str) -> Path:
     """Parse a path, expanding ``~``."""
     return Path(text(given)).expanduser()
@@ -326,6 +339,7 @@ switch.choices = ("on", "off")  # type: ignore[attr-defined]
 def count(minimum: int, maximum: int) -> Callable[[str], int]:
     """Return a parser for integers in an inclusive range."""
 
+    @_with_metavar("N")
     def parse(raw: str) -> int:
         with contextlib.suppress(ValueError):
             if minimum <= (value := int(raw)) <= maximum:
@@ -338,6 +352,7 @@ def count(minimum: int, maximum: int) -> Callable[[str], int]:
 def number(minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
     """Return a parser for numbers in an inclusive range."""
 
+    @_with_metavar("N")
     def parse(raw: str) -> float:
         with contextlib.suppress(ValueError):
             if minimum <= (value := float(raw)) <= maximum:
@@ -366,16 +381,19 @@ def choice(*choices: str) -> Callable[[str], str]:
     return parse
 
 
+@_with_metavar("TIME")
 def duration_s(given: str) -> float:
     """Parse a duration into seconds. The optional unit is ms, s, m, h or d."""
     return _parse_with_unit(given, _TIME_UNITS, "a duration such as 8, 90s, 5m or 2h")
 
 
+@_with_metavar("SIZE")
 def bytes_size(given: str) -> int:
     """Parse a size such as 4096, 500MB or 10GiB into bytes."""
     return int(_parse_with_unit(given, _BYTE_UNITS, "a size such as 500MB or 10GiB"))
 
 
+@_with_metavar("AMOUNT")
 def amount_wei(given: str) -> int:
     """Parse an amount of ether with a unit."""
     from swarm.eth.amounts import parse_wei

@@ -93,12 +93,14 @@ class WorkerSettings:
         "and differs between hosts that share that",
         default=DEFAULT_DATA,
         parse=directory,
+        metavar="DIRECTORY",
         in_data_home=True,
     )
     payout: str | None = setting(
         "Ethereum address that receives payments; it is remembered until you pass another",
         default=None,
         parse=text,
+        metavar="ADDRESS",
         unit="the worker's address",
     )
     allow_private: bool = setting(
@@ -112,6 +114,7 @@ class WorkerSettings:
     serve_to: tuple[str, ...] = setting(
         "peer ID allowed to fetch results, in addition to the swarm's roots and stores; 'any' allows all peers",
         parse=text,
+        metavar="PEER-ID|any",
         many=True,
     )
     p2p: bool = setting("use gossip and peer discovery; if off, use only the root's API", default=True, parse=switch)
@@ -126,6 +129,7 @@ class WorkerSettings:
         "multiaddr to listen on, such as /ip4/0.0.0.0/tcp/4001; defaults to a free port on all "
         "interfaces, or on loopback if the root is local",
         parse=text,
+        metavar="MULTIADDR",
         many=True,
     )
     psk: Path | None = setting("file with the pre-shared key of a private network", default=None, parse=directory)
@@ -156,12 +160,16 @@ class WorkerSettings:
         "download timeout per page", option="fetch-timeout", default=60.0, parse=duration_s, unit="seconds"
     )
     contact: str | None = setting(
-        "URL or email address where site owners can reach you, sent in the User-Agent header", default=None, parse=text
+        "URL or email address where site owners can reach you, sent in the User-Agent header",
+        default=None,
+        parse=text,
+        metavar="URL|MAIL",
     )
     rpc: str | None = setting(
         "JSON-RPC URL of a trusted Ethereum node; defaults to the node in the swarm's settings",
         default=None,
         parse=text,
+        metavar="URL",
         secret=True,
     )
     max_unpaid: int = setting(
@@ -185,7 +193,10 @@ class WorkerSettings:
         "also request tasks that were not announced by gossip", default=True, parse=switch, hidden=True
     )
     metrics_bind: Bind | None = setting(
-        "address to serve Prometheus metrics on, such as 127.0.0.1:9465", default=None, parse=parse_bind
+        "address to serve Prometheus metrics on, such as 127.0.0.1:9465",
+        default=None,
+        parse=parse_bind,
+        metavar="HOST:PORT",
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
     concurrency: int = setting(
@@ -211,6 +222,7 @@ class WorkerSettings:
         option="bandwidth",
         default=None,
         parse=_bandwidth,
+        metavar="RATE",
     )
     monthly_traffic_bytes: int | None = setting(
         "stop taking tasks after receiving and sending this much in a calendar month, such as 50GB",
@@ -264,7 +276,7 @@ class WorkerSettings:
         parse=switch,
     )
     tasks: tuple[str, ...] = setting(
-        "module or .py file whose @swarm.task functions this worker runs", parse=text, many=True
+        "module or .py file whose @swarm.task functions this worker runs", parse=text, metavar="MODULE", many=True
     )
     processes: int | None = setting(
         "number of child processes that run functions",
@@ -311,7 +323,11 @@ class WorkerSettings:
         unit="all",
     )
     agent: Path | None = setting(
-        "directory of the agent that swarm python --on has started", default=None, parse=directory, hidden=True
+        "directory of the agent that swarm python --on has started",
+        default=None,
+        parse=directory,
+        metavar="DIRECTORY",
+        hidden=True,
     )
 
     def build_filter(self) -> TaskFilter | None:

@@ -9,8 +9,11 @@ import click
 import pytest
 
 from rendezvous.cli import cli as root_cli
+from rendezvous.settings import RootSettings
 from swarm.cli.commands import cli
 from swarm.cli.worker.program import worker
+from swarm.process.settings import declared
+from swarm.worker.settings import WorkerSettings
 from tests.preloaded import run
 
 PROGRAMS = {"swarm": cli, "swarm-root": root_cli, "swarm-worker": worker}
@@ -48,3 +51,12 @@ def test_short_help_has_examples_and_a_dozen_options_and_long_help_has_all(progr
         assert examples.count("\n  # ") == min(3, full.count("\n  # ")), path
         assert count_options(listed) == DOZEN, path
         assert listed.endswith(f"Run '{' '.join([program, *path])} --help' for details and all options.\n")
+
+
+@pytest.mark.parametrize("section", [RootSettings, WorkerSettings])
+def test_placeholders_name_the_kind_of_value(section: type) -> None:
+    settings = {setting.option: setting for setting in declared(section) if not setting.choices}
+    last_words = {option.rpartition("-")[2] for option, setting in settings.items() if setting.metavar is None}
+
+    assert settings["max-disk"].metavar == "SIZE"
+    assert last_words <= {"host", "hours", "label", "name", "region", "url"}, "give the setting a metavar"

@@ -42,7 +42,7 @@ LABELS: Final = {"door": "API", "public door": "public URL", "fault": "error"}
         ("list only the problems", "swarm doctor --json | jq 'select(.verdict != \"ok\")'"),
     ],
 )
-@click.option("--url", help="Check only the root at this URL.")
+@click.option("--url", metavar="URL", help="Check only the root at this URL.")
 @click.option("--data", type=click.Path(path_type=Path), help="Check only this data directory and its root.")
 @as_json
 def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
