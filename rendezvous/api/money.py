@@ -76,7 +76,7 @@ class MoneyReports:
     async def read_costs(
         self, jobs: Sequence[JobId], *, is_fresh: bool = False, wait: bool = True
     ) -> dict[JobId, JobCost]:
-        """Return the costs of those jobs that have a spending limit or have paid a reward.
+        """Return the costs of those jobs that have a spending limit or have funded or paid a reward.
 
         With ``is_fresh``, they include every result that has been accepted so far.
         """

@@ -13,7 +13,7 @@ from swarm.wire.tasks import TaskView
 
 __all__: list[str] = []
 
-_STEPS: Final = {IntentKind.CREATE: "on_chain", IntentKind.COMPLETE: "paid", IntentKind.FAIL: "refunded"}
+STEPS: Final = {IntentKind.CREATE: "on_chain", IntentKind.COMPLETE: "paid", IntentKind.FAIL: "refunded"}
 _MINED_TX: Final = """
     (SELECT mined_tx FROM transactions AS sent WHERE sent.sender = intents.sender AND sent.nonce = intents.nonce)
 """
@@ -45,7 +45,7 @@ def read_steps(reader: Reader, task: TaskView) -> tuple[PaymentStep, ...]:
     intents = database.rows(_INTENTS, keys=[task_key(task.id, generation + 1) for generation in range(last)])
     steps = [
         PaymentStep(
-            step=_STEPS[intent.kind],
+            step=STEPS[intent.kind],
             amount_wei=intent.amount_wei,
             is_final=intent.state == IntentState.DONE,
             at=intent.done_at,

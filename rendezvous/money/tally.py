@@ -19,6 +19,7 @@ import attrs
 
 from rendezvous.ledger.db.reading import Reader, ReadingDatabase
 from rendezvous.money.ops import IntentKind
+from rendezvous.money.steps import STEPS
 from swarm.model import Address, Wei
 
 __all__: list[str] = []
@@ -79,11 +80,11 @@ _REWARDS: Final = f"""
     SELECT sender, payee, amount_wei, count(*) AS rewards FROM {_UNREAD} WHERE {_IS_REWARD} GROUP BY 1, 2, 3
 """  # noqa: S608 -- only constants are interpolated
 _DONE: Final = f"""
-    SELECT sender, kind, payee, amount_wei, count(*) AS intents FROM {_UNREAD}
-    WHERE kind IN ('create', 'complete', 'fail') AND state = 'done' AND {_IS_INCLUDED} GROUP BY 1, 2, 3, 4
+    SELECT sender, kind, payee, amount_wei, {_JOB} AS job, count(*) AS intents FROM {_UNREAD}
+    WHERE kind IN ('create', 'complete', 'fail') AND state = 'done' AND {_IS_INCLUDED} GROUP BY 1, 2, 3, 4, 5
 """  # noqa: S608 -- only constants are interpolated
 _VOUCHER_COUNT: Final = "SELECT coalesce(sum(accepted), 0) AS n FROM channels"
-_CHANNELS: Final = "SELECT payer, payee, accepted, owed_wei, settled_wei, locked_wei FROM channels"
+_CHANNELS: Final = "SELECT payer, payee, accepted, covered, paid, owed_wei, settled_wei, locked_wei FROM channels"
 #: A voucher of generation 0 was adopted after a restore. Its rewards are among the recovered payments.
 _VOUCHERS: Final = f"""
     SELECT {_JOB} AS job, reward_wei, count(*) AS rewards FROM vouchers AS reward
@@ -92,6 +93,10 @@ _VOUCHERS: Final = f"""
 _RECOVERED_VOUCHERS: Final = """
     SELECT jobs.n AS job, payee, reward_wei, count(*) AS rewards
     FROM recovered_payments LEFT JOIN jobs ON jobs.id = job WHERE voucher IS NOT NULL GROUP BY 1, 2, 3
+"""
+_RECOVERED_IN_RANGE: Final = """
+    SELECT jobs.n AS job, count(*) AS rewards FROM recovered_payments JOIN jobs ON jobs.id = job
+    WHERE payee = :payee AND voucher > :after AND voucher <= :last GROUP BY 1
 """
 _FEES: Final = """
     SELECT nonce, state, fee_wei FROM transactions
@@ -106,8 +111,8 @@ _Key = tuple[str, int | Address | None]
 class Sums:
     """The totals at the time of an update, by quantity and subject.
 
-    A job number has ``cost_wei`` and ``job_rewards``. A payee has ``paid_wei``, ``pending_wei`` and ``payee_rewards``.
-    A payer has the fields of ``totals.Totals``.
+    A job number has ``cost_wei``, ``job_rewards``, and the counts ``on_chain``, ``paid`` and ``refunded``. A payee has
+    ``paid_wei``, ``pending_wei`` and ``payee_rewards``. A payer has the fields of ``totals.Totals``.
     """
 
     _amounts: Counter[_Key]
@@ -132,6 +137,8 @@ class Tally:
     _final: set[Any] = attrs.Factory(set)
     _last_vouchers: Counter[tuple[Address, Address]] = attrs.Factory(Counter)
     _last_nonces: dict[Address, int] = attrs.Factory(dict)
+    #: The last voucher that is counted as ``on_chain`` or ``paid``, by step, payer and payee.
+    _last_in_step: Counter[tuple[str, Address, Address]] = attrs.Factory(Counter)
 
     def update(self, reader: Reader) -> Sums:
         """Read the ledger's changes, and return the totals."""
@@ -180,6 +187,7 @@ class Tally:
         self._recovery, self._settled = recovery, settled
         self._last_intent, self._ranges, self._refunds = 0, {}, set()
         self._last_vouchers, self._last_nonces = Counter(), {}
+        self._last_in_step = Counter()
 
     def _find_changed_ranges(self, database: ReadingDatabase) -> list[int]:
         """Return the starts of the ranges that have an unsettled intent outside the queue."""
@@ -213,15 +221,27 @@ class Tally:
         self._last_intent = up_to
 
     def _add_channels(self, database: ReadingDatabase, unsettled: Counter[_Key]) -> None:
-        for payer, payee, last, owed_wei, settled_wei, locked_wei in database.rows(_CHANNELS):
+        for payer, payee, last, covered, paid, owed_wei, settled_wei, locked_wei in database.rows(_CHANNELS):
             for after in range(self._last_vouchers[payer, payee], last, self._batch_size):
                 up_to = min(last, after + self._batch_size)
                 for row in database.rows(_VOUCHERS, payer=payer, payee=payee, after=after, last=up_to):
                     _add(self._settled, _list_voucher(row, payee))
                 self._last_vouchers[payer, payee] = up_to
+            self._count_step(database, "on_chain", payer, payee, last=covered)
+            self._count_step(database, "paid", payer, payee, last=paid)
             paid_wei = int(settled_wei)
             _add(unsettled, _list_payment(payer, payee, paid_wei, max(0, int(owed_wei) - paid_wei)))
             unsettled["reserved_wei", payer] += int(locked_wei)
+
+    def _count_step(self, database: ReadingDatabase, step: str, payer: Address, payee: Address, *, last: int) -> None:
+        """Count a channel's vouchers up to ``last`` for their jobs. That number falls if collateral is withdrawn."""
+        while (counted := self._last_in_step[step, payer, payee]) != last:
+            sign = 1 if last > counted else -1
+            reached = counted + sign * min(abs(last - counted), self._batch_size)
+            span = {"payee": payee, "after": min(counted, reached), "last": max(counted, reached)}
+            for row in chain(database.rows(_VOUCHERS, payer=payer, **span), database.rows(_RECOVERED_IN_RANGE, **span)):
+                self._settled[step, row.job] += sign * row.rewards
+            self._last_in_step[step, payer, payee] = reached
 
     def _add_fees(self, database: ReadingDatabase, unsettled: Counter[_Key]) -> None:
         for (payer,) in database.rows("SELECT address FROM senders"):
@@ -240,6 +260,7 @@ def _add(sums: Counter[_Key], amounts: Iterator[tuple[_Key, int]]) -> None:
 
 def _list_done(row: Any) -> Iterator[tuple[_Key, int]]:
     total_wei = int(row.amount_wei) * row.intents
+    yield (STEPS[row.kind], row.job), row.intents
     yield ("reserved_wei", row.sender), total_wei if row.kind == IntentKind.CREATE else -total_wei
     if row.kind == IntentKind.COMPLETE:
         yield from _list_payment(row.sender, row.payee, total_wei, -total_wei)

@@ -46,11 +46,12 @@ def read_totals(reader: LedgerReader, payer: Address, *, sums: Sums | None = Non
 
 
 def read_costs(reader: LedgerReader, jobs: Sequence[JobId], *, sums: Sums) -> dict[JobId, JobCost]:
-    """Return the costs of those jobs that have a spending limit or have paid a reward."""
+    """Return the costs of those jobs that have a spending limit or have funded or paid a reward."""
     costs = {}
     for row in reader._database.rows(_BUDGETS, jobs=list(jobs)):
         rewards = sums.get("job_rewards", row.n)
-        if not rewards and row.spent_wei is None:
+        on_chain = sums.get("on_chain", row.n)
+        if not rewards and not on_chain and row.spent_wei is None:
             continue
         left_wei = None
         if row.budget_wei is not None:
@@ -62,6 +63,9 @@ def read_costs(reader: LedgerReader, jobs: Sequence[JobId], *, sums: Sums) -> di
             budget_wei=row.budget_wei,
             reserved_wei=None if row.spent_wei is None else str(max(0, int(row.spent_wei) - cost_wei)),
             left_wei=left_wei,
+            on_chain=on_chain,
+            paid=sums.get("paid", row.n),
+            refunded=sums.get("refunded", row.n),
         )
     return costs
 

@@ -73,6 +73,10 @@ class JobCost(Response, frozen=True, kw_only=True):
     reserved_wei: WeiText | None = None
     #: The part of the budget that is neither spent nor reserved.
     left_wei: WeiText | None = None
+    #: The number of rewards that have reached each step in a final block. ``on_chain`` includes the other two.
+    on_chain: int | None = None
+    paid: int | None = None
+    refunded: int | None = None
 
 
 class EarningsView(Response, frozen=True, kw_only=True):

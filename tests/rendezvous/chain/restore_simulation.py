@@ -471,6 +471,8 @@ class RestoreSimulation(Simulation):
             assert int(spent_wei) == paid_wei[job], job
         costs = read_costs(self.world.reader, list(self.jobs), sums=self.tally.update(self.world.reader))
         assert {job: int(cost.cost_wei) for job, cost in costs.items()} == {job: paid_wei[job] for job in costs}
+        for cost in costs.values():
+            assert cost.paid == cost.rewards <= (cost.on_chain or 0), cost
         charged_wei = sum(wei for job, wei in paid_wei.items() if self.jobs[job].owner == "owner")
         assert self.world.reader.allowance("owner").spent_wei == charged_wei
 

@@ -41,6 +41,9 @@ def test_cost_and_earnings_follow_accepted_results(world: World, settle: Settle)
             budget_wei=str(5 * REWARD),
             reserved_wei=str((3 - done) * REWARD),
             left_wei=str(2 * REWARD),
+            on_chain=0,
+            paid=0,
+            refunded=0,
         )
         assert list_earnings([ALICE.address, BOB.address], sums=sums) == {
             ALICE.address: EarningsView(paid_wei="0", pending_wei=str(done * REWARD), rewards=done),
@@ -60,9 +63,28 @@ def test_earnings_add_up_both_modes_and_only_paid_jobs_have_a_cost(world: World)
         ALICE.address: EarningsView(paid_wei=str(REWARD), pending_wei="7", rewards=2)
     }
     assert read_costs(world.reader, jobs, sums=sums) == {
-        jobs[0]: JobCost(cost_wei="7", rewards=1),
-        jobs[1]: JobCost(cost_wei=str(REWARD), rewards=1),
+        jobs[0]: JobCost(cost_wei="7", rewards=1, on_chain=0, paid=0, refunded=0),
+        jobs[1]: JobCost(cost_wei=str(REWARD), rewards=1, on_chain=1, paid=1, refunded=0),
     }
+
+
+def test_each_job_counts_its_own_vouchers_as_a_channel_changes(world: World) -> None:
+    jobs = []
+    for count in (3, 2):
+        tasks = world.submit(*(new_task(reward_wei=REWARD) for _ in range(count)), settle=Settle.CHANNEL)
+        jobs.append(world.task(tasks[0]).job)
+        for _ in tasks:
+            do_task(world)
+    tally = Tally(batch_size=2)
+
+    def count_steps(*, locked: int, settled: int) -> list[tuple[int | None, int | None]]:
+        observe(world, locked=locked * REWARD, settled=settled * REWARD)
+        costs = read_costs(world.reader, jobs, sums=tally.update(world.reader))
+        return [(costs[job].on_chain, costs[job].paid) for job in jobs]
+
+    assert count_steps(locked=4, settled=0) == [(3, 0), (1, 0)]
+    assert count_steps(locked=0, settled=1) == [(1, 1), (0, 0)]
+    assert count_steps(locked=1, settled=4) == [(3, 3), (2, 1)]
 
 
 def record(world: World, *entries: ops.Entry) -> None:
