@@ -274,6 +274,8 @@ def _suggest_sharing(settings: RootSettings, info: Ready) -> str | None:
 def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
     """Print the start-up summary to a pipe or a file."""
     print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
+    for label, description in info.components.describe():
+        print_text(f"{label}: {description}")
     print_text("for a login link to its dashboard, run: swarm-root dashboard")
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
     print_text(f"to also run the code that programs send: swarm-worker '{info.join_link}' --accept-code")

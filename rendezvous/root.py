@@ -74,6 +74,7 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.process.extras import explain_missing_libp2p
+from swarm.wire.components import Components
 
 if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.keys import LocalSigner
@@ -103,6 +104,7 @@ class Ready(msgspec.Struct, frozen=True):
     join_link: str
     #: The URL for commands on the root's machine.
     local_url: str | None = None
+    components: Components = Components()
 
 
 @attrs.frozen(kw_only=True)
@@ -514,6 +516,7 @@ async def _ready_info(root: RootResources) -> Ready:
         operator_key_file=str(root.directory.operator_key_file),
         join_link=await join_link(root.settings, root.charter, root.server.ledger),
         local_url=root.settings.local_url,
+        components=root.server.components,
     )
 
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
+import msgspec
 import structlog
 from aiohttp import web
 
@@ -64,6 +65,7 @@ from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.transfer import origin_of
 from swarm.wire import EthereumSettings, PeerSettings, Requires
+from swarm.wire.components import Components
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
@@ -109,6 +111,15 @@ def describe_peer(
         )
 
     return settings
+
+
+def _list_components(settings: RootSettings, charter: RootIdentity) -> Components:
+    ethereum = None
+    if charter.ethereum is not None and settings.rpc is not None:
+        from swarm.eth.json_rpc import redact_url  # an unpaid root loads no payment code
+
+        ethereum = msgspec.structs.replace(charter.ethereum, rpc=redact_url(settings.rpc))
+    return Components(topic=charter.topic if settings.p2p else None, kubo=settings.ipfs, ethereum=ethereum)
 
 
 def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool) -> RootIdentity:
@@ -220,6 +231,7 @@ async def build_server(
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),
         publisher=publisher,
+        components=_list_components(settings, charter),
         baselines=baselines,
         inputs=inputs,
         polls=PollHandler(

@@ -47,6 +47,7 @@ from swarm.eth.gas import GasPrice
 from swarm.jobs.report import JobReport
 from swarm.model import Address, JobId, Refusal, Wei
 from swarm.process.lazy import lazy_instance
+from swarm.wire.components import Components
 
 if TYPE_CHECKING:
     from rendezvous.api.reports import JobReports
@@ -133,6 +134,7 @@ class ApiServer:
         tunnels: the WebSockets that carry libp2p connections.
         live_output: holds the output of running calls.
         space: keeps one job from filling the store.
+        components: the topic, Kubo node and chain, for display.
     """
 
     ledger: Ledger
@@ -201,6 +203,7 @@ class ApiServer:
     space: SpaceGuard = attrs.Factory(
         lambda self: SpaceGuard(self.ledger, self.store, self.cleanup.refused_at), takes_self=True
     )
+    components: Components = attrs.field(factory=Components)
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

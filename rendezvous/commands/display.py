@@ -76,6 +76,8 @@ class RootDisplay:
         """Print the start-up summary."""
         say = self._screen.say
         say(f"The root is running at {info.door}")
+        for label, description in info.components.describe():
+            say(f"  {label:<10}{description}", wrap=False)
         say("For a login link to its dashboard, run: swarm-root dashboard")
         say(f"The operator key is in {info.operator_key_file}")
         if login_note is not None:

@@ -68,7 +68,10 @@ def redact_url(url: str) -> str:
     """Strip the parts of a URL that may hold secrets: user info, path and query."""
     parts = urlsplit(url)
     port = f":{parts.port}" if parts.port else ""
-    return f"{parts.scheme}://{parts.hostname or ''}{port}"
+    host = parts.hostname or ""
+    if ":" in host:
+        host = f"[{host}]"
+    return f"{parts.scheme}://{host}{port}"
 
 
 def build_request(request_id: int, method: str, params: Sequence[Any]) -> dict[str, Any]:

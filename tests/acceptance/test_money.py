@@ -99,7 +99,8 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     scene: Scene, wallet: Wallet, tmp_path: Path
 ) -> None:
     programs, data = Programs(scene.directory, wallet), str(scene.directory / "root-data")
-    chain = ("--rpc", wallet.url, "--contract", wallet.chain.contract)
+    rpc = wallet.url.replace("://", "://user:hunter2@") + "/v3/hunter2?key=hunter2"
+    chain = ("--rpc", rpc, "--contract", wallet.chain.contract)
     programs.run("swarm-root", "init", "--data", data)
     address = programs.run("swarm-root", "wallet", "import", "--key-file", str(wallet.key_file), "--data", data)
     assert address == wallet.chain.signer.address
@@ -108,6 +109,12 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
                       "--p2p", "off", "--allow-private", "on")  # fmt: skip
     site = scene.site("--pages", str(PAGES))
     alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--name", "alice", name="alice")
+
+    # The status names the chain, without the secrets in its URL.
+    operator = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+    status = " ".join(programs.run("swarm", "status", **operator).split())
+    assert f"chain hardhat (ID 31337) at {wallet.url} contract {wallet.chain.contract}" in status
+    assert "hunter2" not in programs.run("swarm", "status", "--json", **operator) + json.dumps(root.ready)
 
     # Deposit and withdraw.
     programs.run("swarm-root", "deposit", "1eth", "--data", data, *chain)
@@ -159,7 +166,9 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     )
     assert "Paid to workers 0.004 eth in final blocks Pending 0 eth" in page
     assert all(text in page for text in ("Reserved 0 eth", "0.746 eth free in the contract", " eth alice"))
-    assert "Cost 0.004 eth Budget left 0.001 eth of 0.005 eth" in read_page(root, f"/jobs/{job}")
+    job_page = read_page(root, f"/jobs/{job}")
+    assert "Cost 0.004 eth Budget left 0.001 eth of 0.005 eth" in job_page
+    assert "Rewards on chain 5 1 refunded Rewards paid 4 of 4 earned" in job_page
     assert "not recorded" not in page
     assert "Spending All payments Paid to workers 0.004 eth Pending 0 eth Reserved 0 eth Gas" in read_page(root, "/")
 

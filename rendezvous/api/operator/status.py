@@ -28,6 +28,7 @@ from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Stats
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.wire import Page, Response
+from swarm.wire.components import Components
 from swarm.wire.workers import Stall
 
 log = structlog.get_logger()
@@ -80,6 +81,7 @@ class StatusView(Response, frozen=True):
     code_workers: int = 0
     #: The number of live workers that accept code only from named requesters, for each of those names.
     code_workers_by_sender: dict[str, int] = msgspec.field(default_factory=dict)
+    components: Components | None = None
 
 
 class WebhookTestView(Response, frozen=True):
@@ -142,6 +144,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
         store_free_bytes=None if capacity is None else capacity.free_bytes,
         peer=peer.id if peer else None,
         peer_addrs=peer.addrs if peer else (),
+        components=server.components,
         alerts=_alert_views(server),
         stalls=await find_trust_stalls(server),
         **operator_state,

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import click
+import msgspec
 
 from swarm.cli.base import Command, as_json, connect, print_notice
 from swarm.cli.output import format_time, number_of, print_json, print_json_lines
@@ -20,6 +21,7 @@ from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
 from swarm.formatting.sizes import format_bytes
 from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
+from swarm.wire.components import Components
 
 __all__: list[str] = []
 
@@ -74,6 +76,7 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     if (free_bytes := status.get("store_free_bytes")) is not None:
         yield "store", f"{format_bytes(free_bytes)} free"
     yield "peer", status.get("peer") or "peer-to-peer networking is off"
+    yield from msgspec.convert(status.get("components", {}), Components).describe()
     if accounts := status.get("awaiting_funding"):
         yield "funding", f"awaited by {number_of(accounts, 'account')}"
 
