@@ -4,11 +4,11 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 
 - ``launcher``: ``swarm python``, which replaces the program's pools and starts the broker.
 - ``executor``, ``process_pool`` and ``joblib_backend``: the three drop-ins.
-- ``core``: a pool's lanes, and the way of its calls to them.
+- ``core``: a pool's lanes, and the routing of its calls.
 - ``planning`` and ``preparing``: the pickling of calls.
 - ``replay`` and ``shortcut``: the reuse of results, and the shortest calls.
 - ``scheduler``, ``groups`` and ``sharing``: the waiting calls, their groups, and their division between lanes.
-- ``lanes``: this machine's processes, and the way of code, files, output and results to and from a job.
+- ``lanes``: this machine's processes, and the transfer of code, files, output and results to and from a job.
 - ``placement``: the choice of lanes.
 - ``hosts``: ``--on``, which starts workers through ``ssh`` or a scheduler.
 - ``pickles``: the search for the globals that calls use.

@@ -1,4 +1,4 @@
-"""What lies behind each drop-in: the lanes of one pool, and the way of its calls to them."""
+"""The implementation that all drop-ins share. It opens a pool's lanes, and routes each call to one of them."""
 
 from __future__ import annotations
 

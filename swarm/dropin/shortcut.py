@@ -1,7 +1,6 @@
-"""The way of very short single calls straight to the own lane's processes.
+"""Send very short calls directly to local processes, because scheduling would cost more than they do.
 
-The standard pools spend so little on a call that the scheduler would be most of its cost. Such calls count as running
-at once, so they need no queue other than that of the processes.
+These calls are marked as running at once, and wait only in the processes' own queue.
 """
 
 from __future__ import annotations
@@ -18,8 +17,9 @@ from swarm.dropin.scheduler import Scheduler
 
 __all__: list[str] = []
 
-#: The shortcut closes if half of its calls take longer than this, or if the average one takes longer than the next.
+#: Calls go through the scheduler again if half of the pending ones do not finish within this time,
 _MAX_WAIT_S: Final = 0.1
+#: or if the average call takes longer than this.
 _MAX_CALL_S: Final = 0.005
 _SMOOTHING: Final = 0.1
 
@@ -27,7 +27,7 @@ _SMOOTHING: Final = 0.1
 class Shortcut:
     """A shortcut for one function at a time.
 
-    It has no more than ``max_pending`` calls, because later ones may be long enough to be cancelled or sent to workers.
+    At most ``max_pending`` calls wait here. If calls become slow, the others can still be cancelled or sent to workers.
     """
 
     def __init__(self, scheduler: Scheduler, own: OwnLane, max_pending: int) -> None:
@@ -42,7 +42,7 @@ class Shortcut:
         self._pending = 0
 
     def open(self, function: object, name: str) -> None:
-        """Let a function's further calls use the shortcut. They are not worth preparing."""
+        """Send this function's further calls directly, without pickling them for workers or the journal."""
         self._function = function
         self._name = name
         self._call_s = 0.0
@@ -51,12 +51,12 @@ class Shortcut:
         self._function = None
 
     def submit(self, invocation: Invocation, finish: Callable[[bool, Any], None]) -> bool:
-        """Start a call, and return True. Otherwise, it must go through the scheduler. This may wait briefly."""
+        """Start a call, or return False if it must go through the scheduler. Wait briefly if the queue is full."""
         if invocation[0] is not self._function or (self._pending >= self._max_pending and not self._wait()):
             return False
         try:
             data = self._own.pickle_chunk(Chunk([invocation]))
-        except Exception:  # noqa: BLE001 -- the usual way reports it
+        except Exception:  # noqa: BLE001 -- the call is scheduled instead, and fails there
             return False
         if not self._scheduler.begin_bypass():
             return False
