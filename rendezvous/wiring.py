@@ -338,12 +338,13 @@ def forward_events(server: ApiServer, announcer: Announcer | None, woken: asynci
     notifier = Notifier(
         fleet=server.fleet, stream=server.stream, metrics=server.metrics, ready=server.waker.ready, tiers=server.tiers
     )
+    server.waker.offers.announcer = announcer
 
     def listen(events: Sequence[LedgerEvent]) -> None:
+        server.waker.offers.close(events)
         notifier.publish(events)
         server.watch.handle_events(events)
         if announcer is not None:
-            announcer.handle_events(events)
             woken.set()
 
     unsubscribe = server.ledger.subscribe(listen)

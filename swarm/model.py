@@ -89,7 +89,7 @@ class Role(enum.StrEnum):
 class Via(enum.StrEnum):
     """The way in which a task was granted."""
 
-    #: The worker claimed this specific task after receiving an offer by gossip.
+    #: The worker claimed this specific task after an offer, by gossip or over its session.
     OFFER = "offer"
     #: The worker requested any available task.
     WANT = "want"

@@ -852,6 +852,7 @@ RENAMED: Final = {
     "rendezvous.peer.announce:Announcer.__init__(door)": "root_url",
     "rendezvous.peer.announce:Announcer.take": "handle_events",
     "rendezvous.peer.announce:Audience": "rendezvous.fleet.registry:Fleet",
+    "rendezvous.policy.claim_limits:is_connected": "rendezvous._compat.legacy:is_connected",
     "rendezvous.peer.thread:PeerThread.believe": "trust",
     "rendezvous.peer.thread:PeerThread.tell_doors": "publish_root_record",
     "rendezvous.policy.affinity:SESSION_KEPT_S": "rendezvous.policy.affinity:SESSION_IDLE_S",

@@ -13,6 +13,7 @@ from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.spot_checks import CREDIT
 from swarm.formatting import shell
+from swarm.protocol.poll import ClaimLimits
 
 __all__: list[str] = []
 
@@ -29,6 +30,11 @@ def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
     """Reassign a task that is about to complete."""
     row.worker, row.address, row.instance = worker.n, worker.ref.address, worker.ref.instance
     tx.db.write(CREDIT, [{"worker": worker.n, "seq": row.seq}])
+
+
+def is_connected(limits: ClaimLimits | None, host: str) -> bool:
+    """Return whether a worker probably has an open connection to a host."""
+    return limits is not None and host in limits.hosts
 
 
 def json_keys(values: Iterable[object]) -> str:

@@ -25,7 +25,7 @@ PAGE_SIZE = 50
 MAX_ROWS = 20
 #: How a task reached its worker.
 ROUTES: Final[Mapping[str, str]] = {
-    Via.OFFER: "which claimed it after it was announced",
+    Via.OFFER: "which claimed it after it was offered",
     Via.WANT: "which asked the root for work",
     Via.ASSIGN: "which the root chose",
 }

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+import attrs
 import msgspec
 
 from rendezvous.fleet import timing
@@ -24,7 +25,7 @@ from rendezvous.policy.egress import prefix_of
 from rendezvous.policy.eligibility import check_sender
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import PollRequest
-from swarm.wire import Hello, Requires
+from swarm.wire import Hello, Offer, Requires
 
 __all__: list[str] = []
 
@@ -49,6 +50,16 @@ class Slots(NamedTuple):
     @property
     def free(self) -> int:
         return self.total - self.busy
+
+
+@attrs.define
+class PendingOffer:
+    """An offer that awaits its claim. Until it is opened to all, only its worker can have the task."""
+
+    offer: Offer
+    worker: Worker
+    expires_at: float
+    is_open: bool = False
 
 
 def count_busy_slots(slots: int, active: int) -> int:
@@ -87,6 +98,8 @@ class Fleet:
         self._copies: defaultdict[WorkerRef, Copies] = defaultdict(Copies)
         #: The worker and expiry time of each task reservation, oldest first.
         self._reserved: dict[TaskId, tuple[Worker, float]] = {}
+        #: See ``rendezvous.api.dispatch.offers``.
+        self.offers: Final[dict[TaskId, PendingOffer]] = {}
         #: The monotonic time of the latest poll on any root.
         self.last_poll_at = float("-inf")
         #: The monotonic time of the latest hello.
@@ -100,6 +113,10 @@ class Fleet:
         self.trusted: frozenset[Address] = frozenset()
         #: The reason for a pause of the swarm, as last seen. Polls that skip the ledger are answered with it.
         self.paused: str | None = None
+
+    def clock(self) -> float:
+        """Return the monotonic time by which the workers' states are dated."""
+        return self._clock()
 
     # ── updates ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -177,6 +194,7 @@ class Fleet:
         )
         worker.introduced = self._introduced_at = self._clock()
         worker.slots = hello.slots
+        worker.takes_only_offers = True
         worker.unsaved = True
 
     def set_trusted(self, trusted: frozenset[Address]) -> None:
@@ -269,6 +287,16 @@ class Fleet:
         while self._reserved and next(iter(self._reserved.values()))[1] <= now:
             del self._reserved[next(iter(self._reserved))]
         return tuple(task for task, (worker, _) in self._reserved.items() if worker is not exclude)
+
+    def find_withheld(self, worker: Worker) -> set[TaskId]:
+        """Return the tasks that are on offer to other workers only."""
+        return {task for task, pending in self.offers.items() if pending.worker is not worker and not pending.is_open}
+
+    def close_claimed_offers(self, worker: Worker, claimed: Container[TaskId]) -> None:
+        """Close the offers that a worker has answered, even in vain, or for which it has no room left."""
+        for task, pending in list(self.offers.items()):
+            if pending.worker is worker and (task in claimed or worker.free == 0):
+                del self.offers[task]
 
     # ── queries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -428,6 +456,9 @@ class Fleet:
             if (worker.takes_unoffered or not worker.gossip or requires.trusted)
             and self._can_run(worker, kind, requires, owner)
         ]
+
+    def list_taking_only_offers(self) -> list[Worker]:
+        return [worker for worker in self._workers.values() if worker.takes_only_offers and self.is_live(worker)]
 
     def any_wants_work(self) -> bool:
         """Return True if a worker with a session requested more tasks than it got."""

@@ -130,6 +130,10 @@ class Worker:
     urgent: frozenset[int] = frozenset()
     unsaved: bool = False
     removed: bool = False
+    #: True if it has not asked for unoffered tasks since its hello, as with ``--want off``.
+    takes_only_offers: bool = True
+    #: A count of its pages. Among idle workers, the one with the lowest count gets the next offer.
+    turn: int = 0
 
     @property
     def free_slots(self) -> int:

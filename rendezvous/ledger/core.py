@@ -46,6 +46,7 @@ from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
 from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
 from rendezvous.ledger.tasks.cookies import SaveCookies, prefetch_cookies, save_cookies
+from rendezvous.ledger.tasks.offers import ChooseOffers, choose_offers
 from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
@@ -164,6 +165,7 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     recovery.AdvanceRecovery: recovery.advance,
     ops.ProcessPoll: _process_polls,
     ops.Assign: assign,
+    ChooseOffers: choose_offers,
     ops.ArchiveTasks: archive.archive_tasks,
     ops.ClearLanes: archive.delete_empty_queues,
     progress.SampleJobs: progress.sample,

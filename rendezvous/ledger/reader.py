@@ -139,6 +139,14 @@ class LedgerReader(
         """
         return [row.host for row in self._database.rows(sql, now=now, limit=limit)]
 
+    def shortest_refill_s(self, now: float) -> float:
+        """Return how long the hosts that are due by ``now`` can go unclaimed before one of their buckets is full."""
+        sql = """
+            SELECT min((burst - 1) / rate_per_s) AS seconds FROM lanes JOIN hosts ON hosts.n = lanes.host
+            WHERE opens_at <= :now AND head_seq IS NOT NULL AND rate_per_s > 0
+        """
+        return float(self._database.row(sql, now=now).seconds or 0.0)
+
     def oldest_ready_since(self) -> float | None:
         """Return the time at which the oldest task at the head of a queue became ready, or None if none is ready."""
         # Use the queue heads, because min(seq) over ready tasks would scan past every finished task.

@@ -1,11 +1,12 @@
-"""Gossip announcements built from ledger events.
+"""The root's gossip messages. ``Announcer`` does no I/O; ``announce`` sends its messages.
 
-Only tasks that can be claimed soon are announced: at most ``OFFERS_PER_SLOT`` per free slot of the eligible workers.
-This gives four to five times the throughput of announcing every task. ``closed`` lists only tasks that were announced.
-A lost message adds latency but never loses a task. A loaded root announces tasks only for workers that claim no others.
+``publish`` takes the offers that ``api.dispatch.offers`` has chosen, and sends them at once.
 
-Idle workers are first woken through their sessions (``api.dispatch.waker``), and tasks that they claim within
-``RESERVED_S`` are never announced. ``Announcer`` does no I/O; ``announce`` sends its messages.
+``handle_events`` takes the tasks of which workers were told directly (``api.dispatch.waker``), and announces those that
+are still unclaimed after a head start: at most ``OFFERS_PER_SLOT`` per free slot of the eligible workers. This gives
+four to five times the throughput of announcing every task. On a loaded root, only workers that depend on gossip count.
+
+``closed`` lists only tasks that were announced. A lost message adds latency but never loses a task.
 """
 
 from __future__ import annotations
@@ -95,6 +96,10 @@ class Announcer:
         self.set_root_url(root_url)
         self._term = term
         self._head_start_s = head_start_s
+        #: Called when ``publish`` has made a message due.
+        self.on_publish: Callable[[], None] = lambda: None
+        #: The unsent offers from ``publish``, which are never batched.
+        self._urgent: set[TaskId] = set()
         self._seq = 0
         self._sent_at = float("-inf")
         #: The number of messages since the last empty one.
@@ -103,7 +108,7 @@ class Announcer:
         self._offers: OrderedDict[TaskId, tuple[Offer, bytes, float]] = OrderedDict()
         self._closed: OrderedDict[TaskId, None] = OrderedDict()
         #: Offers that are not yet closed, oldest first. Only the unexpired (live) ones count against the limit.
-        self._open: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
+        self._open: OrderedDict[TaskId, None] = OrderedDict()
         self._live_counts: Counter[_OfferGroup] = Counter()
         self._live_offers: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
 
@@ -122,9 +127,26 @@ class Announcer:
             elif event.source is Status.PENDING:
                 self._close(event.task)
 
+    def publish(self, offer: Offer) -> bool:
+        """Queue an offer for the next message. Return False if it is not for every peer to read."""
+        if offer.requires.trusted:
+            return False
+        self._closed.pop(offer.id, None)
+        self._discard(offer.id)
+        self._offers[offer.id] = (offer, encode(offer), self._clock())
+        self._offers.move_to_end(offer.id, last=False)
+        self._urgent.add(offer.id)
+        # Closing takes a second message. That pays only if workers delay their claims, as older ones do for any offer.
+        if self._fleet.spread_s() > 0:
+            self._track(offer.id)
+        self.on_publish()
+        return True
+
     def due_in_s(self) -> float:
         """Return the time until the next message is due, or 0 if it is due now."""
         elapsed_s = self._clock() - self._sent_at
+        if self._urgent:
+            return max(0.0, MIN_INTERVAL_S - elapsed_s)
         if self._closed:
             return max(0.0, self._interval_s() - elapsed_s)
         if self._offers:
@@ -143,6 +165,7 @@ class Announcer:
             if len(encoded) + 1 > free_bytes or send_at > self._sent_at:
                 break
             del self._offers[task]
+            self._urgent.discard(task)
             offers.append(offer)
             free_bytes -= len(encoded) + 1
         closed: list[TaskId] = []
@@ -198,13 +221,17 @@ class Announcer:
             requires=event.requires,
         )
         self._offers[event.task] = (offer, encode(offer), now + self._head_start_s)
-        self._open[event.task] = self._live_offers[event.task] = _OpenOffer(group=group, expires_at=now + OFFER_TTL_S)
+        self._live_offers[event.task] = _OpenOffer(group=group, expires_at=now + OFFER_TTL_S)
         self._live_counts[group] += 1
+        self._track(event.task)
+
+    def _track(self, task: TaskId) -> None:
+        self._open[task] = None
         while len(self._open) > MAX_OPEN_OFFERS:
             self._discard(next(iter(self._open)))
 
     def _close(self, task: TaskId) -> None:
-        if task not in self._open:
+        if task not in self._open and task not in self._urgent:
             return
         unsent = task in self._offers
         self._discard(task)
@@ -214,6 +241,7 @@ class Announcer:
     def _discard(self, task: TaskId) -> None:
         self._open.pop(task, None)
         self._offers.pop(task, None)
+        self._urgent.discard(task)
         self._uncount(task)
 
     def _uncount(self, task: TaskId) -> None:
@@ -239,6 +267,7 @@ async def announce(announcer: Announcer, woken: asyncio.Event, publish: Callable
         woken: Set by the caller after passing new events.
         publish: Sends a message through the peer without blocking.
     """
+    announcer.on_publish = woken.set
     while True:
         wait_s = announcer.due_in_s()
         if wait_s > 0:

@@ -15,11 +15,6 @@ from swarm.wire.tasks import NO_HOST
 CONNECTED_BONUS_S: Final = 5.0
 
 
-def is_connected(limits: ClaimLimits | None, host: str) -> bool:
-    """Return whether a worker probably has an open connection to a host."""
-    return limits is not None and host in limits.hosts
-
-
 def are_plugins_full(limits: ClaimLimits | None, kind: str, held: int) -> bool:
     """Return whether a worker that holds this many plugin tasks accepts no more of this kind."""
     return limits is not None and kind in limits.plugin_kinds and held >= limits.plugin_slots

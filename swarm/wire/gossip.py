@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Annotated
 
 from msgspec import Meta
@@ -32,6 +33,13 @@ class Offer(Response, frozen=True):
     tier: TierText = DEFAULT_TIER
     reward_wei: WeiText = "0"
     requires: Requires = Requires()
+    #: The only worker that should claim the task (see ``tag_recipient``), or None if any may.
+    recipient: Annotated[str, Meta(max_length=64)] | None = None
+
+
+def tag_recipient(instance: str, task: str) -> str:
+    """Return a worker's tag in an offer. It differs for each task, so that peers cannot list a worker's sites."""
+    return hashlib.blake2b(f"{task}/{instance}".encode(), digest_size=8).hexdigest()
 
 
 class Announcement(Response, frozen=True):

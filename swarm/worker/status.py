@@ -68,6 +68,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         month_bytes: the month's traffic, if it is capped.
         bytes_received: the bytes that all of its connections have received, or None for a worker before 0.5.0.
         bytes_sent: the bytes that they have sent.
+        tasks_by_gossip: how many of ``tasks_received`` it claimed because of an announcement.
     """
 
     state: State = "connecting"
@@ -101,6 +102,8 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     left_jobs: int = 0
     bytes_received: int | None = None
     bytes_sent: int = 0
+    tasks_received: int = 0
+    tasks_by_gossip: int = 0
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""

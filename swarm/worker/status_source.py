@@ -116,6 +116,8 @@ class StatusSource:
             root_transport=find_root_transport(self._resources.api.settings, transports),
             peer_problem=None if problem is None else problem.explanation,
             peer_remedy=None if problem is None else problem.next_step,
+            tasks_received=self._machine.network.arrivals.total,
+            tasks_by_gossip=self._machine.network.arrivals.by_gossip,
             receives_gossip=self._machine.receives_gossip(self._clock()),
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,

@@ -66,7 +66,7 @@ def test_the_worker_and_its_status_command_show_the_same(tmp_path):
         options = [*data, "--name", "attic", "--allow-private", "on", "--concurrency", "8", "--bandwidth", "2MB/s"]
         with Terminal([*command("swarm-worker"), root.join_link, *options]) as worker:
             wait_for(worker, f"0 pages · idle · 1 peer · {TRAFFIC}")
-            wait_for(worker, "Found 1 peer: 1 from the join link. Tasks arrive by gossip.")
+            wait_for(worker, "Found 1 peer: 1 from the join link. Listening to gossip.")
             scrape = {"kind": "scrape", "spec": {"extract": {"title": "h1::text"}}}
             pages = [{**scrape, "urls": [f"{site}/{path}"]} for path in ("?a", "?b", "missing")]
             root.api.wait_done(root.api.submit([*pages, noop()])["job"])

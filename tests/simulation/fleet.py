@@ -132,7 +132,8 @@ class Fleet:
 
     def _gossip(self, announcement: Announcement) -> None:
         for worker in self.workers.values():
-            self._network.send(worker.name, lambda worker=worker: worker.on_announcement(announcement))
+            if worker.is_up and worker.receives_gossip:
+                self._network.send(worker.name, lambda worker=worker: worker.on_announcement(announcement))
 
     @property
     def now(self) -> float:

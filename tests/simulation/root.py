@@ -234,6 +234,8 @@ class Root:
             clock=lambda: self._timeline.now,
             head_start_s=RESERVED_S,
         )
+        self.announcer.on_publish = self._schedule_announcement
+        self._waker.offers.announcer = self.announcer
         last_event = reader.last_event_id()
         self._delivery = EventDelivery(last_event, read=reader.ledger_events, deliver=self._handle_events)
         self._notifier = Notifier(
@@ -333,8 +335,8 @@ class Root:
         if not events:
             return
         self._clock.follow(events[-1].at)
+        self._waker.offers.close(events)
         self._notifier.publish(events)
-        self.announcer.handle_events(events)
         self._schedule_announcement()
 
     def _catch_up(self) -> None:

@@ -110,6 +110,7 @@ class Worker:
     lies: bool = False
     eternal: bool = True
     receives_gossip: bool = True
+    want_limit: int | None = None
     clock_rate: float = 1.0
     #: The mean duration of a no-op task.
     work_s: float = 1.0
@@ -151,6 +152,7 @@ class Worker:
             instance=self.ref.instance,
             now=self.now,
             concurrency=self.concurrency,
+            want_limit=self.want_limit,
         )
         self._running, self._queue = {}, []
         self._is_polling = False

@@ -15,6 +15,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -155,6 +156,7 @@ class PollHandler:
             worker.boot, worker.poll_n = poll.boot, poll.n
             # A worker whose claim was postponed asks for nothing until the delay has passed.
             worker.takes_unoffered = poll.want > 0 or (worker.takes_unoffered and worker.postponed_at is not None)
+            worker.takes_only_offers &= not poll.want
             if self._pushes and transport == "session":
                 poll = msgspec.structs.replace(poll, offers=(), want=0)
             if started_at < self._grants_from:
@@ -164,7 +166,7 @@ class PollHandler:
             if skip_ledger:
                 worker.wants_work = True
                 response = self._build_empty_response(poll)
-            # A claim of offers alone is never postponed, because each task is offered only once.
+            # A claim of offers alone is never postponed, because the tasks are being kept for it.
             elif poll.want and self._fleet.postpone_claim(worker):
                 response = await self._postpone_claim(worker, poll, received)
             elif not poll.want and not _has_content(poll) and self._fleet.load_meter.is_overloaded():
@@ -258,6 +260,7 @@ class PollHandler:
             await self._ledger.call(SaveWorkerStatus(seen=self._fleet.take_unsaved()))
         if poll.voucher is not None and self._vouchers is not None:
             await self._vouchers.adopt(worker.payout, poll.voucher)  # before new earnings are added
+        withheld = self._fleet.find_withheld(worker)
         result: PollResult = await self._ledger.call(
             ProcessPoll(
                 worker=worker.ref,
@@ -274,10 +277,12 @@ class PollHandler:
                 ),
                 renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
                 charges=tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in poll.charges),
-                offers=poll.offers[: poll.free],
+                # An older worker also claims the offers that name another.
+                offers=tuple(filterfalse(withheld.__contains__, poll.offers))[: poll.free],
                 want=poll.want,
                 reserved=self._fleet.reserved(exclude=worker) if poll.want else (),
                 room=poll.free,
+                withheld=tuple(withheld),
             )
         )
         if _are_all_completed([*rejected, *result.ended]):
@@ -315,11 +320,13 @@ class PollHandler:
         self._fleet.set_free(worker, poll.free - len(result.granted))
         self._fleet.set_at_limit(worker, result.at_limit)
         self._fleet.release(grant.task.id for grant in result.granted)
+        self._fleet.close_claimed_offers(worker, poll.offers)
         if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
             worker.woken = False
         worker.wants_work = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
         worker.idle_at = worker.last_poll if result == PollResult() and _is_idle_poll(poll) else None
-        if worker.free or result.ended:  # a job that was at its limit may now have room
+        # A job that was at its limit may now have room, and an answered offer lets the next one be made.
+        if worker.free or result.ended or poll.offers:
             self._on_free_slots()
 
     def _record_grants(self, worker: Worker, poll: PollRequest, grants: Sequence[Granted]) -> None:

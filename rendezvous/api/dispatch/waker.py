@@ -1,9 +1,9 @@
 """Wake-ups for idle workers, whatever made a task available.
 
-Normally workers claim tasks, and ``Waker`` wakes them over their sessions: one per new task, with the tasks to claim,
-and one per host queue that its rate limit reopens. Workers without a session are notified by gossip shortly afterwards
-(``rendezvous.peer.announce``). With ``--mode assign``, ``Assigner`` pushes tasks instead. In both modes, an idle
-worker is granted a function call in the commit that accepts it.
+Normally workers claim tasks. Pages are offered to them in turns, by gossip (``offers``). ``Waker`` uses their sessions
+instead for tasks without URLs and for the new pages of a busy swarm, which are announced only if they stay unclaimed.
+With ``--mode assign``, ``Assigner`` pushes tasks. In both modes, an idle worker is granted a function call in the
+commit that accepts it.
 
 A lost wake-up or push only causes a delay: a grant missing from the worker's next poll is sent again.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import random
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -19,6 +20,7 @@ from typing import ClassVar, Final
 
 import structlog
 
+from rendezvous.api.dispatch.offers import Offers
 from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.families.base import Baselines, Services
 from rendezvous.api.metrics import Metrics
@@ -27,7 +29,6 @@ from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.policy.claim_limits import is_connected
 from rendezvous.policy.families import choose_rules
 from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
@@ -40,12 +41,16 @@ log = structlog.get_logger()
 
 #: Minimum interval between rounds. Wake-ups within it are batched.
 ROUND_S: Final = 0.02
+#: The interval while a busy swarm collects offers. Another host may reopen whose tasks cannot wait as long.
+_BUSY_ROUND_S: Final = 0.1
 #: Delay after a ledger error.
 RETRY_S: Final = 1.0
 #: Maximum sleep while hosts are rate-limited, in case another host queue becomes due sooner.
 MAX_SLEEP_S: Final = 1.0
-#: Workers woken per round for reopened hosts. A few suffice, since one poll can fill all of a worker's slots.
+#: Workers woken per round for leftover tasks. A few suffice, since one poll can fill all of a worker's slots.
 MAX_WAKEUPS_PER_ROUND: Final = 4
+#: Unix times are rounded, so at the very moment of its opening, a host may still lack a fraction of its token.
+_ROUNDING_S: Final = 0.001
 
 
 class Waker:
@@ -72,6 +77,9 @@ class Waker:
         self._woken = asyncio.Event()
         #: Set when the workers of a local swarm run different jobs, so that one cannot stand in for another.
         self.wakes_all = False
+        self.offers: Final = Offers(ledger, fleet, rng=rng, notify=self._wake)
+        #: The ledger time at which the next closed host queue opens, as last read.
+        self._opens_at = math.inf
 
     async def submit(self, op: Submit) -> SubmitResult | Refusal:
         """Store a submission. If its family allows it, grant tasks to idle workers in the same commit."""
@@ -96,13 +104,20 @@ class Waker:
         """Wake workers for tasks that became ready."""
         if self.wakes_all:
             self.wake_all()
-        else:
-            self._offer(events)
-
-    def _offer(self, events: Sequence[LedgerEvent]) -> None:
-        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
+            return
         if any(event.tier != DEFAULT_TIER for event in events):
             self._fleet.load_meter.record_priority_work()
+        has_pages = any(event.host != NO_HOST for event in events)
+        if has_pages and not self.offers.is_busy and self.offers.are_needed:
+            self.offers.request()
+            self.schedule_round()
+            events = [event for event in events if event.host == NO_HOST]
+        self._notify(events)
+        if self.offers.announcer is not None:
+            self.offers.announcer.handle_events(events)
+
+    def _notify(self, events: Sequence[LedgerEvent]) -> None:
+        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
         is_loaded = self._fleet.load_meter.report_after_s > 0
         groups: dict[tuple[str, bytes, str | None], list[LedgerEvent]] = defaultdict(list)
         for event in events:
@@ -114,7 +129,7 @@ class Waker:
                     idle.append(worker)
                 elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
                     self._wake(worker, tuple(accepted[: worker.free]))
-            woken = idle if len(idle) <= len(group) else self._choose(idle, [event.host for event in group])
+            woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
             for index, worker in enumerate(woken):
                 if is_loaded and worker.takes_unoffered:  # it takes the head of the queue, which needs no lookups
                     self._wake(worker)
@@ -123,19 +138,6 @@ class Waker:
                 if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
                     self._fleet.reserve(worker, tasks)
                 self._wake(worker, tasks)
-
-    def _choose(self, workers: Sequence[Worker], hosts: Sequence[str]) -> list[Worker]:
-        """Choose a different worker for each host. The first few hosts get a connected worker if there is one."""
-        chosen: dict[Worker, None] = {}
-        at_random = (worker for worker in self._rng.sample(workers, len(hosts)) if worker not in chosen)
-        for index, host in enumerate(hosts):
-            connected = [
-                worker
-                for worker in (workers if index < MAX_WAKEUPS_PER_ROUND else ())
-                if is_connected(worker.facts.limits, host) and not worker.at_limit and worker not in chosen
-            ]
-            chosen[self._rng.choice(connected) if connected else next(at_random)] = None
-        return list(chosen)
 
     def wake_all(self) -> None:
         """Wake every idle worker, after a change that produces no task event."""
@@ -158,45 +160,59 @@ class Waker:
                 delay_s = await self.round()
             except SwarmError as exc:
                 log.warning("waker_waits", error=str(exc))
+                self.offers.request()
                 delay_s = RETRY_S
             await asyncio.sleep(ROUND_S)
 
     async def round(self) -> float | None:
-        """Wake waiting workers if any host queues have reopened, or if a worker at its limits has left tasks.
+        """Tell waiting workers of the tasks that have become claimable.
 
         Returns:
             The delay until the next round in seconds, or None to wait until one is requested.
         """
-        if not self._fleet.any_wants_work():
-            return None
-        started_at = self._fleet.last_poll_at
+        delay_s = math.inf
+        if self._fleet.any_wants_work() or self._fleet.anyone_needs_offers():
+            self._pass_on_leftovers()
+            delay_s = await self._check_openings()
+        delay_s = min(delay_s, await self.offers.round())
+        return None if delay_s == math.inf else delay_s
+
+    def _pass_on_leftovers(self) -> None:
+        """Wake other workers if one that is at its limits has left tasks."""
         if self._fleet.has_leftovers:
             self._fleet.has_leftovers = False
-            others = [worker for worker in self._fleet.wanting_work(since=started_at) if not worker.at_limit]
+            others = [worker for worker in self._fleet.wanting_work() if not worker.at_limit]
             for worker in self._rng.sample(others, min(len(others), MAX_WAKEUPS_PER_ROUND)):
                 self._wake(worker)
-        opens_in_s, opened = await self._read_openings()
+
+    async def _check_openings(self) -> float:
+        """Have the tasks of reopened host queues offered, and return the delay until the next check."""
+        started_at = self._fleet.last_poll_at
+        now = self._ledger.now() - _ROUNDING_S
+        makes_offers = not self.wakes_all and self.offers.are_needed
+        if makes_offers and self._opens_at <= now:
+            self.offers.request()  # a poll or another root may have opened the queue, but left its tasks
+        opens_at, opened = await self._ledger.read(lambda reader: reader.openings(now), brief=True)
+        self._opens_at = math.inf
+        if opens_at is None:
+            return math.inf
         if not opened:
-            return opens_in_s
-        hosts = await self._ledger.read(lambda reader: reader.reopened_hosts(self._ledger.now(), MAX_WAKEUPS_PER_ROUND))
-        # Skip workers that polled during the read. They may have taken the tasks, and a poll triggers its own round.
-        waiting = self._fleet.wanting_work(since=started_at)
-        wakes_all = self.wakes_all or NO_HOST in hosts  # a job is below its limit again, but few may have its function
-        for worker in waiting if wakes_all else self._choose(waiting, hosts[: len(waiting)]):
+            self._opens_at = opens_at
+            return min(MAX_SLEEP_S, opens_at - now)
+        hosts = await self._ledger.read(lambda reader: reader.reopened_hosts(now, MAX_WAKEUPS_PER_ROUND), brief=True)
+        if makes_offers and NO_HOST not in hosts:
+            refill_s = await self._ledger.read(lambda reader: reader.shortest_refill_s(now), brief=True)
+            self.offers.request(within_s=refill_s / 2)  # the other half is for the offer and its claim
+            return _BUSY_ROUND_S if self.offers.is_busy else ROUND_S
+        # Under NO_HOST, a job is below its limit again, but few workers may have its function. Those that polled during
+        # the read are skipped. They may have taken the tasks, and a poll triggers its own round.
+        for worker in self._fleet.wanting_work(since=started_at):
             self._wake(worker)
-        for worker in waiting:  # leftovers do not wake a worker that skips other hosts
-            if worker.facts.filter and not worker.woken and not all(map(worker.facts.filter.check_host, hosts)):
-                self._wake(worker)
         return ROUND_S
 
-    async def _read_openings(self) -> tuple[float | None, int]:
-        """Return the delay until the next host queue opens (at most ``MAX_SLEEP_S``) and the number already open."""
-        opens_at, opened = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()), brief=True)
-        return None if opens_at is None else min(MAX_SLEEP_S, max(0.0, opens_at - self._ledger.now())), opened
-
     def _wake(self, worker: Worker, tasks: tuple[TaskId, ...] = ()) -> None:
+        worker.woken = True  # it gets no further offer until it has polled
         if worker.session is not None:
-            worker.woken = True
             worker.session.nudge(tasks)
             self._metrics.count("swarm_nudges_total")
 
@@ -250,9 +266,9 @@ class Assigner(Waker):
             return None
         assign, recipients = self._assigner.prepare(idle)
         await self._assigner.push(await self._ledger.call(assign), recipients)
-        opens_in_s, _ = await self._read_openings()
-        if opens_in_s is not None:
-            return opens_in_s
+        opens_at, _ = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()), brief=True)
+        if opens_at is not None:
+            return min(MAX_SLEEP_S, max(0.0, opens_at - self._ledger.now()))
         # Other limits, such as the swarm-wide rate or a busy host, clear without an event, so check periodically.
         counts = await self._ledger.read(lambda reader: reader.counts())
         return MAX_SLEEP_S if counts[Status.PENDING] else None

@@ -278,6 +278,8 @@ class ProcessPoll(Operation["PollResult"], frozen=True, kw_only=True):
     partial: bool = False
     #: Requests that tasks sent in addition to the one that their grant paid for.
     charges: tuple[tuple[LeaseRef, int], ...] = ()
+    #: Like ``reserved``, but these tasks are known to be claimable, so each also keeps a token of its host.
+    withheld: tuple[TaskId, ...] = ()
 
 
 class TaskOutcome(Value, frozen=True, kw_only=True):

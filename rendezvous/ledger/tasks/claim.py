@@ -64,9 +64,17 @@ def grant(tx: Transaction, polls: Sequence[PollState]) -> None:
             poll.refused.update((task, paused) for task in poll.op.offers)
         return
     claimants = [poll for poll in eligible if poll.op.want or poll.op.offers]
-    if not claimants:
-        return
-    reserved = {task for poll in claimants if poll.op.want for task in poll.op.reserved}
+    if claimants:
+        _issue_leases(tx, _pick_tasks(tx, claimants))
+
+
+def _pick_tasks(tx: Transaction, claimants: Sequence[PollState]) -> list[_Pick]:
+    withheld: set[TaskId] = set()
+    reserved: set[TaskId] = set()
+    for poll in claimants:
+        if poll.op.want:
+            withheld.update(poll.op.withheld)
+            reserved.update(poll.op.reserved, poll.op.withheld)
     wanted = sum(poll.op.want + len(poll.op.offers) for poll in claimants)
     ready = ReadyTasks(tx, claimants, wanted=wanted, reserved=len(reserved))
     tasks = tx.tasks_by_id([*reserved, *(task for poll in claimants for task in poll.op.offers)])
@@ -74,6 +82,7 @@ def grant(tx: Transaction, polls: Sequence[PollState]) -> None:
     # Claimed offers go first, so that a worker that would accept any task cannot take one offered to another worker.
     offered = [_claim_offers(tx, ready, poll, tasks, _free_capacity(poll)) for poll in claimants]
     picks = [_Pick(poll, seq, Via.OFFER) for poll, seqs in zip(claimants, offered, strict=True) for seq in seqs]
+    ready.withhold(tasks[task] for task in withheld & tasks.keys())
     ready.taken.update(row.seq for task in reserved if (row := tasks.get(task)) is not None)
     for poll, seqs in zip(claimants, offered, strict=True):
         for _ in range(min(_free_capacity(poll) - len(seqs), poll.op.want)):
@@ -82,7 +91,8 @@ def grant(tx: Transaction, polls: Sequence[PollState]) -> None:
                 poll.retry_after_s = ready.retry_after_s
                 break
             picks.append(_Pick(poll, best, Via.WANT))
-    _issue_leases(tx, picks)
+    ready.release_tokens()
+    return picks
 
 
 def _replace_contested_offers(

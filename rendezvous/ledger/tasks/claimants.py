@@ -184,6 +184,12 @@ class Claimants:
         return total
 
     def record_grant(self, poll: PollState, host: HostState, requirements: Requirements) -> None:
+        """Count a task as held, and start its profile and session."""
+        self.record_pick(poll, host, requirements)
+        if requirements.has_context:
+            self._tx.rule_cache.begin_contexts(requirements, poll.worker.n)
+
+    def record_pick(self, poll: PollState, host: HostState, requirements: Requirements) -> None:
         """Count a task as held, and drop the cached decisions that it may affect."""
         tx, claimant = self._tx, self.by_worker[poll.worker.n]
         claimant.add_held(host.n, host.host, requirements, 1, slow=host.n in self._slow_hosts)
@@ -198,8 +204,6 @@ class Claimants:
         self._eligibility.clear()
         if host.n in tx.rule_cache.anti_affinity_hosts and poll.op.facts.prefix is not None:
             self._holders.setdefault((host.n, poll.op.facts.prefix), set()).add(poll.worker.n)
-        if requirements.has_context:
-            tx.rule_cache.begin_contexts(requirements, poll.worker.n)
 
     def is_eligible(
         self, poll: PollState, number: int, requirements: Requirements, host: HostState | None = None

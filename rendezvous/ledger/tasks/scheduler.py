@@ -36,7 +36,7 @@ from rendezvous.policy.eligibility import (
 )
 from rendezvous.policy.resources import check_size
 from swarm.formatting.counts import number_of
-from swarm.model import Refusal, RefusalCode
+from swarm.model import Refusal, RefusalCode, Status
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
 
@@ -95,6 +95,7 @@ class ReadyTasks:
         self._queues: Final = HostQueues(
             tx, self._claimants, wanted=wanted + reserved, needs_rows=self._may_park, reserved=reserved
         )
+        self._withheld_tokens: Final[list[HostState]] = []
         self._parked = 0
         self._has_underpaid = False
         #: The poll being served, and the entries that it skipped. They return to their heaps for the next poll.
@@ -160,6 +161,22 @@ class ReadyTasks:
         self._tx.fleet.room_keepers.record_grant(_name_size(requirements), poll.worker.n)
         if self._swarm is not None and requirements.has_urls:
             self._swarm.take()
+
+    def withhold(self, rows: Iterable[TaskRow]) -> None:
+        """Keep offered tasks, and the tokens that their claims will need, from the following picks."""
+        for row in rows:
+            if row.status is Status.PENDING and row.seq not in self.taken:
+                self.taken.add(row.seq)
+                self._withhold_token(self._tx.hosts.host(row.host))
+
+    def _withhold_token(self, host: HostState) -> None:
+        host.left -= 1
+        self._withheld_tokens.append(host)
+
+    def release_tokens(self) -> None:
+        """Return the withheld tokens, because the transaction's later operations share the hosts' state."""
+        while self._withheld_tokens:
+            self._withheld_tokens.pop().left += 1
 
     def has_rivals(self, poll: PollState, job: int) -> bool:
         """Return whether this worker could take the tasks of another job that shares cores with the given one.

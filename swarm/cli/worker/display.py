@@ -124,10 +124,20 @@ def describe_summary(status: WorkerStatus) -> list[str]:
 def describe_network(status: WorkerStatus) -> str | None:
     if not status.peers:
         return None
-    gossip = " Tasks arrive by gossip." if status.receives_gossip else ""
+    gossip = " Listening to gossip." if status.receives_gossip else ""
     counts = status.peers_found_by
     methods = ", ".join(f"{counts[method]} {phrase}" for method, phrase in FOUND_BY.items() if method in counts)
     return f"Found {number_of(status.peers, 'peer')}: {methods}.{gossip}"
+
+
+def describe_arrivals(status: WorkerStatus) -> str | None:
+    if not status.tasks_received:
+        return None
+    received = number_of(status.tasks_received, "task", grouped=True)
+    sentence = f"{status.tasks_by_gossip:,} of {received} arrived by gossip"
+    if direct := status.tasks_received - status.tasks_by_gossip:
+        return f"{sentence}, and {direct:,} directly from the root."
+    return f"{sentence}."
 
 
 def describe_connections(status: WorkerStatus) -> str | None:

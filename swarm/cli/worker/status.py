@@ -60,6 +60,7 @@ def status(as_json: bool, **options: Any) -> int:
 def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
     from swarm.cli.worker.display import (
         CONNECTING,
+        describe_arrivals,
         describe_connections,
         describe_network,
         describe_out_of_reach,
@@ -84,6 +85,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
             yield f"This status is {age(age_s)} old. The worker may be suspended, or its disk may be full."
         yield from describe_summary(saved) or [CONNECTING]
         yield from (describe_network(saved), describe_connections(saved), describe_out_of_reach(saved))
+        yield describe_arrivals(saved)
         yield from (describe_peer_problem(saved), describe_sites(saved), describe_reason(saved))
         yield from describe_usage(saved)
         if saved.summary:

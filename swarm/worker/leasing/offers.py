@@ -1,8 +1,8 @@
 """A bounded queue of announced tasks, and the schedule for claiming them.
 
-Gossip is only a hint: a late, lost or forged offer costs at most one poll. To avoid a thundering herd, a worker waits
-``spread_s × hash(instance, task) / 2⁶⁴`` before it claims an offer. A few idle workers claim first, and the others see
-the offer closed before their delay ends.
+Gossip is only a hint: a late, lost or forged offer costs at most one poll. Most offers name one worker, which
+claims at once. For the others, a worker waits ``spread_s × hash(instance, task) / 2⁶⁴`` to avoid a thundering herd. A
+few idle workers claim first, and the others see the offer closed before their delay ends.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from typing import Final
 import attrs
 
 from swarm.model import TaskId
+from swarm.protocol.poll import Grant, PollRequest
 from swarm.wire import Announcement, Hello, Offer, Requires
+from swarm.wire.gossip import tag_recipient
 
 #: More than one worker can use, even with several roots, each of which announces at most twice the swarm's free slots.
 #: The oldest offers are evicted first.
@@ -91,15 +93,21 @@ class OfferQueue:
         last = self._positions.get(announcement.root)
         self._positions[announcement.root] = _Position(epoch=announcement.epoch, seq=announcement.seq)
         for offer in announcement.offers:
-            if offer.id in held or offer.id in self._offers or not can_do(self._hello, offer):
-                continue
-            wait_s = announcement.spread_s and announcement.spread_s * spread_share(self._instance, offer.id)
-            self._offers[offer.id] = _PendingOffer(at=now, due_at=now + wait_s, priority=offer.priority)
+            if offer.id not in held:
+                self._add_announced(offer, now, spread_s=announcement.spread_s)
         self.close(announcement.closed)
         self._evict()
         if last is None:
             return False
         return announcement.epoch != last.epoch or announcement.seq != last.seq + 1
+
+    def _add_announced(self, offer: Offer, now: float, *, spread_s: float) -> None:
+        if offer.recipient is not None:
+            if offer.recipient == tag_recipient(self._instance, offer.id):
+                self._offers[offer.id] = _PendingOffer(at=now, due_at=now, priority=MAX_PRIORITY)
+        elif offer.id not in self._offers and can_do(self._hello, offer):
+            wait_s = spread_s and spread_s * spread_share(self._instance, offer.id)
+            self._offers[offer.id] = _PendingOffer(at=now, due_at=now + wait_s, priority=offer.priority)
 
     def add(self, tasks: Iterable[TaskId], now: float) -> None:
         """Add tasks that the root has picked for this worker. They are due immediately, with top priority."""
@@ -121,12 +129,23 @@ class OfferQueue:
     def take(self, now: float, *, limit: int) -> tuple[TaskId, ...]:
         """Pop up to ``limit`` due offers, ordered by priority, then by due time, then by arrival."""
         if limit <= 0 or not self._offers:
+            self.taken_from_gossip = frozenset()
             return ()
         due = [(-offer.priority, offer.due_at, task) for task, offer in self._offers.items() if offer.due_at <= now]
         taken = tuple(task for _, _, task in sorted(due, key=lambda entry: entry[:2])[:limit])
         self.taken_from_gossip = frozenset(task for task in taken if self._offers[task].is_gossip)
         self.close(taken)
         return taken
+
+    def list_gossiped(self, request: PollRequest, grants: Iterable[Grant]) -> Container[TaskId]:
+        """Return the tasks whose claim an announcement has caused, given the poll that followed the last ``take``.
+
+        Those are the announced tasks, and all other grants if the worker had no other reason to ask for work.
+        """
+        has_reports = request.done or request.failed or request.released
+        if request.offers and self.taken_from_gossip.issuperset(request.offers) and not has_reports:
+            return {grant.task.id for grant in grants}
+        return self.taken_from_gossip
 
     def due_in_s(self, now: float) -> float | None:
         """Return the time until the first offer is due, or None if the queue is empty."""

@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from swarm.content.calls import is_call
-from swarm.model import RefusalCode, TaskId, Via
+from swarm.model import RefusalCode, TaskId
 from swarm.protocol.poll import (
     Charge,
     ClaimLimits,
@@ -514,7 +514,8 @@ class StateMachine(LeaseTable):
             if fence in self._leases:
                 effects += self._revoke(self._leases[fence], StopReason.LOST)
         effects += self.cancel(response.cancelled)
-        effects += self._accept_grants(response.grants, poll.sent_at, now)
+        gossiped = self.offers.list_gossiped(poll.request, response.grants)
+        effects += self._accept_grants(response.grants, poll.sent_at, now, gossiped)
         if self._claims.are_offers_stale(poll.request, response.grants):
             self.offers.discard_until(poll.sent_at)
         self._poll_soon |= self._claims.start_batch(
@@ -578,7 +579,9 @@ class StateMachine(LeaseTable):
             return False
         return bool(capacity) and now < lease.ends_at
 
-    def _accept_grants(self, grants: Iterable[Grant], since: float, now: float) -> list[Effect]:
+    def _accept_grants(
+        self, grants: Iterable[Grant], since: float, now: float, gossiped: Container[TaskId] = ()
+    ) -> list[Effect]:
         effects: list[Effect] = []
         held, capacity = self._held_tasks(), self._capacity(now, requested_at=since)
         for grant in grants:
@@ -601,7 +604,7 @@ class StateMachine(LeaseTable):
                 self._add(lease)
                 held.add(task)
                 capacity -= 1
-                self.network.count_task(by_gossip=grant.via == Via.OFFER and task in self.offers.taken_from_gossip)
+                self.network.count_task(by_gossip=task in gossiped)
                 effects.append(Start(grant=grant))
             elif len(self._reports) < MAX_QUEUED_REPORTS:
                 self._reports.add(Released(task=task, fence=grant.fence), now)

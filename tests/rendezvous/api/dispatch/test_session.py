@@ -22,6 +22,7 @@ from swarm.content.car import encode_car
 from swarm.content.cid import raw_cid
 from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.protocol.poll import ClaimLimits
 from swarm.wire import encode
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import HELLO, ApiHarness, Worker, running_api
@@ -158,29 +159,16 @@ async def test_poll_can_be_retried_on_new_session(tmp_path: Path) -> None:
         assert first == second
 
 
-async def test_idle_worker_without_gossip_is_woken(tmp_path: Path) -> None:
+async def test_page_is_offered_to_a_worker_that_has_room_for_its_host(tmp_path: Path) -> None:
+    limits = ClaimLimits(per_host=1)
     async with running_api(tmp_path) as api:
-        alice, bob, carol = await api.worker("alice"), await api.worker("bob"), await api.requester("carol")
-        async with open_session(api, alice) as unsubscribed, open_session(api, bob) as subscribed:
-            await unsubscribed.poll(gossip=False)
-            await subscribed.poll(gossip=True)
-            await api.submit(carol, 5)
-            assert (await unsubscribed.receive())["frame"] == "nudge"
-            response = await subscribed.poll(want=1)
-            assert response["frame"] == "turn"  # no wake-up, because it receives gossip
-
-
-async def test_one_worker_is_woken_per_task(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api, contextlib.AsyncExitStack() as stack:
-        carol = await api.requester("carol")
-        sessions = []
-        for number in range(4):
-            worker = await api.worker(f"worker {number}")
-            sessions.append(await stack.enter_async_context(open_session(api, worker)))
-            await sessions[-1].poll()
-        await api.submit(carol, 2)
-        frames = [(await session.poll(want=1))["frame"] for session in sessions]
-        assert sorted(frames) == ["nudge", "nudge", "turn", "turn"]
+        alice, bob = await api.worker("alice"), await api.worker("bob")
+        await api.submit(await api.requester("carol"), 1)
+        async with open_session(api, alice) as full, open_session(api, bob) as other:
+            assert len((await full.poll(want=2, limits=limits))["grants"]) == 1
+            await other.poll(want=1)
+            tasks = await api.submit(await api.requester("dave"), 1)
+            assert await other.receive() == {"frame": "nudge", "tasks": tasks}
 
 
 async def test_waiting_workers_are_offered_disjoint_tasks(tmp_path: Path) -> None:

@@ -255,6 +255,7 @@ def test_oldest_ready_time_ignores_claimed_tasks(world: World) -> None:
         lambda reader: reader.events_after(5, "owner"),
         lambda reader: reader.ledger_events(5, 10, 100),
         lambda reader: reader.openings(5.0),
+        lambda reader: reader.shortest_refill_s(5.0),
         lambda reader: reader.oldest_ready_since(),
         lambda reader: reader.failed_tasks("blocked", limit=9),
         lambda reader: reader.failed_for("job", "blocked", None, 9),

@@ -7,7 +7,13 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from swarm.cli.worker.display import NEWS_INTERVAL_S, WorkerDisplay, describe_worker_event, format_status_line
+from swarm.cli.worker.display import (
+    NEWS_INTERVAL_S,
+    WorkerDisplay,
+    describe_arrivals,
+    describe_worker_event,
+    format_status_line,
+)
 from swarm.cli.worker.program import main
 from swarm.process.screen import Screen
 from swarm.protocol.identity import open_identity
@@ -69,8 +75,8 @@ def test_the_network_is_described_when_a_method_first_finds_a_peer(monkeypatch):
     counts = [{"bootstrap": 1}, {"dht": 1, "bootstrap": 1}, {"dht": 2, "bootstrap": 1}, {"bootstrap": 1}]
     statuses = [replace(IDLE, receives_gossip=True, peers=sum(by.values()), peers_found_by=by) for by in counts]
     assert narrate(*statuses)[1:] == [
-        "Found 1 peer: 1 from the join link. Tasks arrive by gossip.",
-        "Found 2 peers: 1 from the join link, 1 through the DHT. Tasks arrive by gossip.",
+        "Found 1 peer: 1 from the join link. Listening to gossip.",
+        "Found 2 peers: 1 from the join link, 1 through the DHT. Listening to gossip.",
     ]
 
 
@@ -121,3 +127,10 @@ def test_status_of_a_worker_that_reports_nothing(tmp_path, capsys, damage, expec
     assert capsys.readouterr().out.startswith(expected)
     assert main(["status", "--data", str(tmp_path)]) == 1  # as after a kill
     assert capsys.readouterr().out == "The worker is not running.\n"
+
+
+def test_status_counts_the_tasks_that_arrived_by_gossip() -> None:
+    status = replace(IDLE, receives_gossip=True, tasks_received=85)
+    assert describe_arrivals(IDLE) is None
+    assert describe_arrivals(status) == "0 of 85 tasks arrived by gossip, and 85 directly from the root."
+    assert describe_arrivals(replace(status, tasks_by_gossip=85)) == "85 of 85 tasks arrived by gossip."

@@ -76,6 +76,17 @@ def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
     assert [heartbeat(alice, **NEW_ROOT).arrivals for _ in range(2)] == [Arrivals(total=3, by_gossip=1), None]
 
 
+def test_every_task_of_a_claim_that_gossip_caused_counts_as_gossip() -> None:
+    alice = Harness()
+    alice.exchange(**NEW_ROOT)
+    alice.machine.announced(announcement(1), alice.now)
+
+    alice.exchange(grants=(grant(2), grant(3)), **NEW_ROOT)
+    heartbeat(alice, grants=(grant(1),), **NEW_ROOT)
+
+    assert alice.machine.network.arrivals == Arrivals(total=3, by_gossip=2)
+
+
 def test_report_is_bounded_and_prefers_dialled_peers() -> None:
     inbound = {"1" * (40 + number % 20) + "abc"[number % 3]: ("inbound",) for number in range(60)}
 

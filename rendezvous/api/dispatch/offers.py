@@ -1,0 +1,205 @@
+"""Offers of pages to idle workers, in turns.
+
+The ledger chooses the tasks that can be claimed now (``rendezvous.ledger.tasks.offers``). Each is offered to one worker
+and kept for it, so that workers do not race. A race would waste claims, and the nearest worker would always win it.
+
+The offer travels by gossip, or over the session of a worker outside the mesh. If it is not claimed in time, the worker
+gets a direct notice, and the task is offered to everyone.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from rendezvous.fleet.registry import Fleet, PendingOffer
+from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.ops import LedgerEvent
+from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
+from swarm.model import Status, TaskId, Transition
+from swarm.wire import Offer
+from swarm.wire.gossip import tag_recipient
+from swarm.wire.tasks import NO_HOST
+
+if TYPE_CHECKING:
+    from rendezvous.peer.announce import Announcer
+
+__all__: list[str] = []
+
+#: The time for an offer to cross the mesh, and for its claim to return.
+CLAIM_TIMEOUT_S: Final = 1.0
+#: A worker claims at most this many offers in one poll. The same poll asks for other tasks to fill its slots.
+MAX_OFFERS_PER_WORKER: Final = 8
+#: A message costs each worker about as much CPU time as a page. A swarm that has started this many pages within the
+#: window is therefore *busy*, and its offers are collected for the interval.
+BUSY_PAGES: Final = 30
+BUSY_WINDOW_S: Final = 3.0
+BUSY_INTERVAL_S: Final = 1.0
+#: Some tasks become claimable without an event, for example when a quarantine ends. Other workers find them with their
+#: heartbeats, but for those that take only offers, the root must look.
+RECHECK_INTERVAL_S: Final = 2.0
+#: A worker that joins late, or was busy with other work, catches up by at most this many pages.
+MAX_MISSED_TURNS: Final = 5
+
+
+class Offers:
+    """The offers that await their claims, and the schedule for making more.
+
+    Args:
+        rng: breaks ties. With a fixed order, three workers and three sites would pair up, although only one may pay.
+        notify: sends a direct notice of these tasks to a worker.
+
+    Attributes:
+        announcer: the root's gossip, if it runs a peer.
+    """
+
+    def __init__(
+        self, ledger: Ledger, fleet: Fleet, *, rng: random.Random, notify: Callable[[Worker, tuple[TaskId, ...]], None]
+    ) -> None:
+        self.announcer: Announcer | None = None
+        self._ledger: Final = ledger
+        self._fleet: Final = fleet
+        self._clock: Final = fleet.clock
+        self._rng: Final = rng
+        self._notify: Final = notify
+        self._grant_times: Final = deque([-math.inf], maxlen=BUSY_PAGES)
+        self._highest_turn = 0
+        #: The workers that had pending offers after the last round.
+        self._recipients: set[Worker] = set()
+        self._chosen_at = -math.inf
+        self._next_message_at = -math.inf
+        self._due_at = math.inf
+
+    @property
+    def are_needed(self) -> bool:
+        """False if there is neither gossip nor a choice of workers, so that a direct notice does the same sooner."""
+        return self._fleet.live_count() > 1 or any(
+            self._is_in_mesh(worker) or worker.takes_only_offers for worker in self._fleet.live()
+        )
+
+    @property
+    def is_busy(self) -> bool:
+        return self._clock() - self._grant_times[0] < BUSY_WINDOW_S
+
+    def request(self, *, within_s: float = math.inf) -> None:
+        """Look for tasks to offer in the next round, or within this time if the swarm is busy."""
+        due_at = self._clock()
+        if self.is_busy:
+            due_at = min(self._next_message_at, due_at + within_s)
+        self._due_at = min(self._due_at, due_at)
+
+    def close(self, events: Sequence[LedgerEvent]) -> None:
+        """Close the offers of tasks that are no longer pending, and count each granted page as a worker's turn."""
+        closed = [event for event in events if event.source is Status.PENDING and event.to is not Status.PENDING]
+        if self.announcer is not None:
+            self.announcer.handle_events(closed)
+        now = self._clock()
+        for event in closed:
+            self._fleet.offers.pop(event.task, None)
+            if event.move is Transition.GRANT and event.host != NO_HOST and event.worker is not None:
+                self._grant_times.append(now)
+                if (worker := self._fleet.get(event.worker)) is not None:
+                    self._count_turn(worker)
+
+    async def round(self) -> float:
+        """Follow up unclaimed offers, and make new ones if they are due. Return the delay until the next round."""
+        self._follow_up()
+        recipients = {pending.worker for pending in self._fleet.offers.values()}
+        if self._recipients - recipients:  # their tasks may be left over, and they can take more
+            self.request()
+        self._recipients = recipients
+        recheck_at = self._find_recheck_time()
+        if min(self._due_at, recheck_at) <= self._clock():
+            await self._make_offers()
+            recheck_at = self._find_recheck_time()
+        deadlines = (pending.expires_at for pending in self._fleet.offers.values())
+        return max(0.0, min(self._due_at, recheck_at, *deadlines) - self._clock())
+
+    def _find_recheck_time(self) -> float:
+        """Return when to look for tasks on behalf of workers that never ask: after each poll, and periodically."""
+        poll_times = [
+            worker.last_poll or 0.0
+            for worker in self._fleet.list_taking_only_offers()
+            if self._can_receive_offers(worker)
+        ]
+        if not poll_times:
+            return math.inf
+        if max(poll_times) > self._chosen_at:
+            return self._clock()
+        return self._chosen_at + RECHECK_INTERVAL_S
+
+    def _is_in_mesh(self, worker: Worker) -> bool:
+        return worker.gossip and self.announcer is not None
+
+    def _can_receive_offers(self, worker: Worker) -> bool:
+        if worker.free == 0 or worker.woken or worker in self._recipients:
+            return False
+        if not (worker.takes_unoffered or worker.takes_only_offers):
+            return False  # it was told to wait, and will ask again by itself
+        return worker.session is not None or self._is_in_mesh(worker)
+
+    async def _make_offers(self) -> None:
+        # A site's tokens may not keep for the whole interval. Its tasks are then offered early, but not by gossip.
+        prefers_sessions = self.is_busy and self._clock() < self._next_message_at
+        if not prefers_sessions:
+            self._next_message_at = self._clock() + BUSY_INTERVAL_S
+        self._chosen_at = self._clock()
+        self._due_at = math.inf
+        idle = {worker.ref: worker for worker in self._fleet.live() if self._can_receive_offers(worker)}
+        if not idle:
+            return
+        in_turn = sorted(idle.values(), key=lambda worker: (worker.turn, self._rng.random()))
+        op = ChooseOffers(workers=tuple(map(_describe, in_turn)), offered=tuple(self._fleet.offers))
+        chosen = await self._ledger.call(op)
+        for ref, offers in chosen.items():
+            self._send(idle[ref], offers, prefers_session=prefers_sessions)
+        if len(chosen) == WORKERS_PER_TRIAL:  # there may be enough for the next group too
+            self._due_at = self._clock()
+
+    def _send(self, worker: Worker, offers: Sequence[Offer], *, prefers_session: bool) -> None:
+        self._recipients.add(worker)
+        is_direct = not worker.gossip or (prefers_session and worker.session is not None and worker.takes_unoffered)
+        direct = []
+        for offer in offers:
+            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=self._clock() + CLAIM_TIMEOUT_S)
+            addressed = msgspec.structs.replace(offer, recipient=tag_recipient(worker.ref.instance, offer.id))
+            if is_direct or not self._publish(addressed):
+                direct.append(offer.id)
+        if direct:
+            self._notify(worker, tuple(direct))
+
+    def _publish(self, offer: Offer) -> bool:
+        return self.announcer is not None and self.announcer.publish(offer)
+
+    def _follow_up(self) -> None:
+        """Open each overdue offer to all workers. If nobody claims it then, forget it, so that it is made again."""
+        now = self._clock()
+        overdue: dict[Worker, list[TaskId]] = {}
+        for task, pending in list(self._fleet.offers.items()):
+            if now < pending.expires_at:
+                continue
+            if pending.is_open:
+                del self._fleet.offers[task]
+                continue
+            pending.is_open = True
+            pending.expires_at = now + CLAIM_TIMEOUT_S
+            self._publish(pending.offer)
+            overdue.setdefault(pending.worker, []).append(task)
+        for worker, tasks in overdue.items():
+            self._count_turn(worker)  # otherwise, a worker that ignores offers would always be next
+            self._notify(worker, tuple(tasks))
+
+    def _count_turn(self, worker: Worker) -> None:
+        worker.turn = max(worker.turn, self._highest_turn - MAX_MISSED_TURNS) + 1
+        self._highest_turn = max(self._highest_turn, worker.turn)
+
+
+def _describe(worker: Worker) -> IdleWorker:
+    limit = min(worker.free, MAX_OFFERS_PER_WORKER)
+    return IdleWorker(ref=worker.ref, facts=worker.facts, limit=limit, takes_only_offers=worker.takes_only_offers)

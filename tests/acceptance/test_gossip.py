@@ -1,0 +1,83 @@
+"""A troubled crawl gives the right rows by gossip alone, and without any gossip."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.acceptance.harness import until
+from tests.acceptance.netns import new_namespace
+from tests.nginx import nginx_command
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import open_site, reply
+
+ITEMS = 30
+PEER_PORT = 4001
+API_PORT = 8765
+#: Without the tunnel, a firewall rule for the peer's port drops all gossip.
+PROXY = f"""server {{
+    listen 127.0.0.1:80;
+    location /v1/peer {{ return 403; }}
+    location / {{
+        proxy_pass http://127.0.0.1:{API_PORT};
+        proxy_http_version 1.1;
+        proxy_set_header Upgrade $http_upgrade;
+        proxy_set_header Connection $http_connection;
+    }}
+}}"""
+
+
+def build_pages():
+    """Return a site on which two items fail at first."""
+    html = {"Content-Type": "text/html"}
+    pages = {f"/{n}": reply(f"<h1>Item {n}</h1>".encode(), headers=html) for n in range(ITEMS)}
+    pages["/"] = reply("".join(f'<a href="{path}">item</a>' for path in pages).encode(), headers=html)
+    for path in ("/1", "/2"):
+        errors = [reply(status=500)]
+        pages[path] = lambda _, page=pages[path], errors=errors: errors.pop() if errors else page
+    return pages
+
+
+@pytest.mark.parametrize("has_gossip", [True, False], ids=["only offers", "gossip dropped"])
+def test_crawl_survives_retries_a_pause_a_late_worker_and_a_restart(scene, has_gossip):
+    machine = scene.closing.enter_context(new_namespace("gossip"))
+    with machine.entered():
+        site = scene.closing.enter_context(open_site(build_pages()))
+    scene.start("nginx", nginx_command(scene.directory / "nginx", PROXY), netns=machine)
+    peer = ("--p2p-listen", f"/ip4/127.0.0.1/tcp/{PEER_PORT}", "--public-url", "http://127.0.0.1")
+    root = scene.root(*peer, "--allow-private", "on", netns=machine, port=API_PORT)
+    options = ("--allow-private", "on", "--want", "off" if has_gossip else "on")
+    alice = scene.worker(root, *options, name="alice", netns=machine)
+    until(lambda: alice.listing().get("gossip"), "alice to hear gossip")
+    if not has_gossip:
+        machine.run("nft", "add table inet cut")
+        machine.run("nft", "add chain inet cut in { type filter hook input priority 0; }")
+        machine.run("nft", f"add rule inet cut in tcp dport != {{ 80, {API_PORT}, {site.port} }} tcp flags == syn drop")
+        machine.run("nft", f"add rule inet cut in tcp sport {PEER_PORT} drop")
+
+    rows = scene.directory / "rows.jsonl"
+    command = ["swarm", "crawl", site.url, "-e", "title=h1::text", "--require", "title", "-o", str(rows)]
+    crawl = scene.start("crawl", command, netns=machine)
+    until(lambda: len(site.requests) > 8, "the burst to end", guard=[crawl])
+    (job,) = root.api.call("GET", "/v1/jobs").ok()["items"]
+    root.api.call("POST", f"/v1/jobs/{job['id']}/pause", {}).ok()
+    bob = scene.worker(root, *options, name="bob", netns=machine)
+    root.api.call("POST", f"/v1/jobs/{job['id']}/resume", {}).ok()
+    until(lambda: len(site.requests) > 18, "the crawl to resume", guard=[crawl])
+    root.kill()
+    root.start()
+
+    assert crawl.wait(TEST_TIMEOUT_S) == 0
+    titles = [json.loads(line)["title"] for line in rows.read_text().splitlines()]
+    assert sorted(titles) == sorted(f"Item {n}" for n in range(ITEMS))
+    tasks = list(root.api.tasks_of(job["id"]))
+    assert {task["assignee"] for task in tasks} == {alice.address, bob.address}
+    alice.process.stop()
+    status = json.loads((alice.data / "status.json").read_text())
+    assert status["tasks_received"] > 0
+    if has_gossip:
+        assert {task["via"] for task in tasks} == {"offer"}
+        assert status["tasks_by_gossip"] > 0
+    else:
+        assert status["tasks_by_gossip"] == 0
