@@ -1,7 +1,9 @@
-"""Recorder of two interrupted runs of ``swarm python``: one on the local swarm, and one on a worker.
+"""Recorder of interrupted runs of ``swarm python``, one for each place where calls can run.
 
 ``scripts/dev/old_data --drop-ins`` calls ``record``. The result has each run's home directory, with its journal, and
-what the run printed. The remote run also has its root's data, with tasks that no worker has taken.
+what the run printed. The remote run also has its root's data, with tasks that no worker has taken. A run with ``--on``
+has its private root, and the host's disk in ``host``. Tasks name the standard library's directory, so record with an
+environment of the system's Python.
 """
 
 from __future__ import annotations
@@ -24,19 +26,35 @@ PROGRAM: Final = "drop_in_program.py"
 OUTPUT: Final = "output.txt"
 #: Journals and tasks have absolute paths, so the program always sees its home directory here.
 HOME: Final = Path("/srv")
+#: A host with its own disk. It needs a new /proc, because a sandbox cannot start below the partly read-only one.
+_HOST: Final = (
+    f"unshare --mount-proc bwrap --dev-bind / / --bind {HOME}/host {HOME} --chdir {HOME} "
+    f"env TMPDIR={HOME} PATH=/usr/bin:/bin:{HOME}/venv/bin SWARM_PROCESSES=1"
+)
+_SHARED_FILES: Final = ("--files", "data", "--files", "results")
+#: The arguments of ``swarm python`` for each place. The name of a run's home directory is its place.
+_ARGUMENTS: Final = {
+    "local": ("--local", PROGRAM, "local"),
+    "remote": (*_SHARED_FILES, PROGRAM, "remote"),
+    "on-host": ("--on", _HOST, "--no-local", *_SHARED_FILES, PROGRAM, "remote"),
+    "in-place": ("--on", f"env TMPDIR={HOME}/host SWARM_PROCESSES=1", "--no-local", PROGRAM, "local"),
+}
+#: These have third-party files or paths of the recording machine, or the program makes them again.
+_OMITTED: Final = (
+    *("*/venv", "*/.cache", "*/project/data", "*/project/results", "*/host/venv", "in-place/host/*"),
+    *("*/host/.cache/task-swarm/hosts/packages-*", "*/host/**/bin/[Aa]ctivate*"),
+    "*/host/.cache/task-swarm/hosts/worker-*/swarm/*/",  # Git has the old worker, which a later release must not use
+)
 
 
 def start_program(home: Path, source: Path, root: Root | None, *options: str) -> subprocess.Popen[str]:
     """Start the program with the release in ``source``. Its other processes are killed with it, as in a power cut."""
     releases.create_home(home)
+    releases.create_home(home / "host")
     sandbox = ["bwrap", "--dev-bind", "/", "/", "--bind", str(home), str(HOME), "--chdir", str(HOME / "project")]
-    sandbox += ["--unshare-pid", "--proc", "/proc", "--die-with-parent"]
-    if root is None:
-        arguments = ["--local", PROGRAM, "local"]
-    else:
-        arguments = ["--files", "data", "--files", "results", PROGRAM, "remote"]
+    sandbox += ["--unshare-pid", "--proc", "/proc", "--die-with-parent", "--unshare-uts", "--hostname", "example"]
     return subprocess.Popen(
-        [*sandbox, *command("swarm"), "python", *options, *arguments],
+        [*sandbox, *command("swarm"), "python", *options, *_ARGUMENTS[home.name]],
         env=releases.build_environment(HOME, source, root),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -54,19 +72,30 @@ def install_metadata(home: Path, version: str) -> None:
 def record(code: Path, directory: Path) -> None:
     """Fill ``directory`` by running the release in ``code``."""
     version = (code / "pyproject.toml").read_text().partition('\nversion = "')[2].partition('"')[0]
-    for place, interrupt in (("local", _interrupt_local), ("remote", _interrupt_remote)):
-        home = directory / place
-        (home / "project").mkdir(parents=True)
-        shutil.copy(Path(__file__).with_name(PROGRAM), home / "project")
-        install_metadata(home, version)
-        (home / OUTPUT).write_text(interrupt(code, home))
-        for name in ("venv", ".cache", "project/data", "project/results"):
-            shutil.rmtree(home / name)
+    for place in ("local", "remote") if version == "0.4.0" else _ARGUMENTS:
+        interrupt(code, version, directory / place)
+    for pattern in _OMITTED:
+        for path in list(directory.glob(pattern)):
+            if path.is_dir():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
     delete_machine_files(directory)
 
 
-def _interrupt_local(code: Path, home: Path) -> str:
-    output, errors = start_program(home, code, None).communicate("die\n", TEST_TIMEOUT_S)
+def interrupt(code: Path, version: str, home: Path) -> None:
+    """Create a home directory with a run that was killed after two calls."""
+    (home / "project").mkdir(parents=True)
+    shutil.copy(Path(__file__).with_name(PROGRAM), home / "project")
+    install_metadata(home, version)
+    run = _interrupt_remote if home.name == "remote" else _interrupt_without_login
+    (home / OUTPUT).write_text(run(code, home))
+
+
+def _interrupt_without_login(code: Path, home: Path) -> str:
+    # Since 0.5.0, very short local calls are recorded only with --resume.
+    options = ["--resume"] if home.name == "local" else []
+    output, errors = start_program(home, code, None, *options).communicate("die\n", TEST_TIMEOUT_S)
     assert output.count("Quote") == 2, errors
     return output
 

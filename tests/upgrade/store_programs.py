@@ -26,10 +26,10 @@ PROGRAMS: Final = Path(__file__).with_name("programs")
 RECORDING: Final = PROGRAMS / "recorded.json"
 #: For each program and route, the releases that can run it.
 RUNS: Final = {
-    "orders-local": ("0.2.0", "0.3.0", "0.4.0"),
-    "orders-installed": ("0.2.0", "0.3.0", "0.4.0"),
-    "invoices-local": ("0.3.0", "0.4.0"),
-    "invoices-sent": ("0.3.0", "0.4.0"),
+    "orders-local": ("0.2.0", "0.3.0", "0.4.0", "0.5.0"),
+    "orders-installed": ("0.2.0", "0.3.0", "0.4.0", "0.5.0"),
+    "invoices-local": ("0.3.0", "0.4.0", "0.5.0"),
+    "invoices-sent": ("0.3.0", "0.4.0", "0.5.0"),
 }
 #: The notice of a bundle, with its size and digest, and a worker's address.
 _VARYING: Final = re.compile(r"^Sending code .*\n(  .*\n)*|^\[0x.*?\] ", re.MULTILINE)

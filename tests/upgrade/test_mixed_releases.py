@@ -1,10 +1,11 @@
-"""Callers and workers of the previous release, which is taken from Git's history, work with today's.
+"""Callers and workers of the previous releases, which are taken from Git's history, work with today's.
 
 To add a scenario, put a program in ``scenarios``. It must print and write the same with ``swarm python`` as with
 ``python``. If its first line starts with ``# swarm python``, the rest of that line gives the options.
 """
 
 import compileall
+import functools
 import shlex
 import shutil
 import subprocess
@@ -14,6 +15,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+import swarm
 from tests.acceptance.harness import PROJECT, Root, Scene, command
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
@@ -22,7 +24,16 @@ from tests.upgrade import code_program, releases
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("mixed-releases")]
 
-PREVIOUS = "0.4.0"
+PREVIOUS = "0.5.0"
+FIRST_WITH_DROP_INS = "0.4.0"
+#: The releases of a caller, its root and the worker. None is this checkout.
+SWARMS = {
+    "old caller": (PREVIOUS, None, None),
+    "old worker": (None, None, PREVIOUS),
+    "old root": (None, PREVIOUS, None),
+    "oldest caller": (FIRST_WITH_DROP_INS, None, None),
+    "oldest worker": (None, None, FIRST_WITH_DROP_INS),
+}
 SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.py"))
 OPTIONS_PREFIX = "# swarm python"
 MPMATH = "import types\nmp = types.SimpleNamespace(prec=53)\n"
@@ -30,7 +41,7 @@ MPMATH = "import types\nmp = types.SimpleNamespace(prec=53)\n"
 
 @attrs.frozen
 class Caller:
-    """A user with the release in ``source``, whose root has only a worker of the other release."""
+    """A user with the release in ``source``, whose root has one worker."""
 
     root: Root
     source: Path
@@ -55,22 +66,29 @@ class Caller:
 
 
 @pytest.fixture(scope="module")
-def previous(tmp_path_factory):
-    source = releases.extract_release(PREVIOUS, tmp_path_factory.mktemp("release") / PREVIOUS)
-    compileall.compile_dir(source / "swarm", quiet=1)  # callers and sandboxes write no bytecode
-    return source
+def get_source(tmp_path_factory):
+    @functools.cache
+    def get(version):
+        if version is None:
+            return PROJECT
+        source = releases.extract_release(version, tmp_path_factory.mktemp("release") / version)
+        compileall.compile_dir(source / "swarm", quiet=1)  # callers and sandboxes write no bytecode
+        return source
+
+    return get
 
 
-@pytest.fixture(scope="module", params=["old caller", "old worker"])
-def caller(request, previous, tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("mixed")) as scene:
+@pytest.fixture(scope="module", params=SWARMS)
+def caller(request, get_source, tmp_path_factory):
+    caller_version, root_version, worker_version = SWARMS[request.param]
+    directory = tmp_path_factory.mktemp("mixed")
+    with Scene(directory, cold_start=root_version is not None, source=get_source(root_version)) as scene:
         root = scene.root("--p2p", "off")
         releases.allow_code(root)
-        is_worker_old = request.param == "old worker"
-        worker = releases.start_worker(root, previous if is_worker_old else PROJECT, name="alice")
-        assert (worker.listing()["version"] == PREVIOUS) == is_worker_old
-        releases.create_home(scene.directory / "home")
-        yield Caller(root, PROJECT if is_worker_old else previous, scene.directory / "home")
+        worker = releases.start_worker(root, get_source(worker_version), name="alice")
+        assert worker.listing()["version"] == (worker_version or swarm.__version__)
+        releases.create_home(directory / "home")
+        yield Caller(root, get_source(caller_version), directory / "home")
 
 
 def create_project(directory, program):
@@ -123,8 +141,9 @@ with multiprocessing.Pool(2) as pool:
 """
 
 
-def test_the_own_lane_works_beside_an_old_root_and_worker(previous, tmp_path):
+def test_the_own_lane_works_beside_an_old_root_and_worker(get_source, tmp_path):
     """Such a worker reports a missing file only once for each process, and such a root cannot return waiting calls."""
+    previous = get_source(FIRST_WITH_DROP_INS)
     write_files(tmp_path, {"project/sharing.py": SHARING, "project/settings.txt": ""})
     with Scene(tmp_path, cold_start=True, source=previous) as scene:
         root = scene.root("--p2p", "off")

@@ -1,4 +1,4 @@
-"""Today's worker runs the drop-ins' tasks that version 0.4.0 stored, and today's caller resumes its runs."""
+"""Today's worker runs the drop-ins' tasks that 0.4.0 and 0.5.0 stored, and today's caller resumes their runs."""
 
 import base64
 import io
@@ -19,7 +19,7 @@ from swarm.content.serialization.codec import Codec
 from tests.acceptance.harness import PROJECT, Scene, until
 from tests.patience import TEST_TIMEOUT_S
 from tests.upgrade import releases
-from tests.upgrade.store_drop_ins import OUTPUT, install_metadata, start_program
+from tests.upgrade.store_drop_ins import OUTPUT, install_metadata, interrupt, start_program
 from tests.upgrade.store_functions import ROOT_OPTIONS, find_job
 
 pytestmark = [
@@ -36,16 +36,21 @@ Quote(price=Decimal('11.00'), currency='EUR', mark=)
 UnknownTea('mate', Quote(price=Decimal('0'), currency='EUR', mark=))
 """
 PRICES = {"assam": "6.20", "ceylon": "8.00", "matcha": "18.00", "sencha": "11.00"}
+HOST_INPUTS = "host/task-swarm-workers-*/*/worker/inputs"
+ARCHIVES = {"0.4.0": "format_7.drop_ins.tar.xz", "0.5.0": "release_0.5.0.drop_ins.tar.xz"}
 
 
-@pytest.fixture(scope="module")
-def homes(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("drop_ins")
-    with tarfile.open(Path(__file__).with_name("format_7.drop_ins.tar.xz")) as archive:
+def unpack(version, directory):
+    with tarfile.open(Path(__file__).with_name(ARCHIVES[version])) as archive:
         archive.extractall(directory, filter="tar")
-    for path in directory.glob("*/.local/state/**/*"):  # journals expire after a week
-        os.utime(path)
+    for path in directory.rglob("*"):  # journals, private roots and caches expire
+        os.utime(path, follow_symlinks=False)
     return directory
+
+
+@pytest.fixture(scope="module", params=ARCHIVES)
+def homes(request, tmp_path_factory):
+    return unpack(request.param, tmp_path_factory.mktemp("drop_ins"))
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +81,47 @@ def resume(home, root):
     return messages
 
 
+def check_files(home):
+    files = {path.stem: path.read_text() for path in (home / "project/results").iterdir()}
+    assert files == {tea: f"<p>{price}</p>" for tea, price in PRICES.items()}
+
+
+def test_run_in_place_resumes_from_its_private_root(tmp_path):
+    messages = resume(unpack("0.5.0", tmp_path) / "in-place", None)
+
+    assert "working in place" in messages
+    assert "Reused the results of 2 of 5 calls." in messages
+
+
+def test_run_on_a_host_resumes_from_its_private_root(tmp_path):
+    home = unpack("0.5.0", tmp_path) / "on-host"
+    cached = {path: path.read_bytes() for path in home.glob(f"{HOST_INPUTS}/*/data")}
+
+    messages = resume(home, None)
+
+    assert "Reused the results of 2 of 5 calls." in messages
+    assert "without a sandbox" not in messages
+    check_files(home)
+    assert cached
+    assert {path: path.read_bytes() for path in cached} == cached
+
+
+def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_path):
+    """The recording has no third-party packages, so the release itself fills this host's cache."""
+    home = tmp_path / "on-host"
+    interrupt(releases.extract_release("0.5.0", tmp_path / "release"), "0.5.0", home)
+    cache = home / "host/.cache/task-swarm/hosts"
+    earlier = set(cache.iterdir())
+    (build,) = [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")]
+
+    assert "Reused the results of 2 of 5 calls." in resume(home, None)
+
+    check_files(home)
+    (worker,) = set(cache.iterdir()) - earlier
+    assert f'__version__ = "{swarm.__version__}"' in (worker / "swarm/__init__.py").read_text()
+    assert [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")] == [build]
+
+
 def test_local_run_resumes(homes):
     assert "Reused the results of 2 of 5 calls." in resume(homes / "local", None)
 
@@ -86,8 +132,7 @@ def test_remote_run_resumes_with_the_results_of_both_releases(homes, root):
 
     assert "Reused the results of 4 of 5 calls." in messages
     assert "saved matcha" in messages
-    files = {path.stem: path.read_text() for path in (homes / "remote/project/results").iterdir()}
-    assert files == {tea: f"<p>{price}</p>" for tea, price in PRICES.items()}
+    check_files(homes / "remote")
     with Client(root.url, root.operator_key) as client:
         newest = max(client.tasks(), key=lambda task: task.created_at)
         _, calls, *_ = read_arguments(newest.spec, str)
