@@ -603,7 +603,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
         ("include recent blocks (only safe if no uploads are in progress)", "swarm-root gc --min-age 1m"),
     ],
 )
-@options("data", "ledger", "ipfs", "store")
+@options("data", "ledger", "ipfs", "ipfs_auth_file", "store")
 @click.option("--min-age", metavar="TIME", default="1h", show_default=True, help="Delete only blocks older than this.")
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
     """Delete stored blocks that no result or input references."""

@@ -15,8 +15,8 @@ from rendezvous import root
 from rendezvous.api.app import build_app
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.http.request import Route
+from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.routes import ROUTES
-from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.jobs.open_jobs import CloseJob
@@ -153,7 +153,7 @@ def _build_app(resources: root.RootResources, hub: Hub) -> web.Application:
 
     server = resources.server
     app = build_app(server, filter(is_for_hosts, ROUTES))
-    add_ipfs_routes(app, server.store, authenticate=is_worker(server.keys))
+    serve_ipfs_rpc(app, server, may_upload=is_worker(server.keys))
     app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
     app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)
     app.router.add_get("/archives/{name}", send_archive, allow_head=False)

@@ -31,10 +31,10 @@ from rendezvous.api.descriptors import WANTED_DESCRIPTORS
 from rendezvous.api.families.steps import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
-from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
@@ -52,6 +52,7 @@ from rendezvous.settings import RootSettings
 from rendezvous.store.collect import collect_from
 from rendezvous.store.configured import open_configured_store
 from rendezvous.store.copies import copy_manifests, wake_on_completion
+from rendezvous.store.kubo import KuboStore
 from rendezvous.store.lost import LostBlocks
 from rendezvous.store.s3 import S3Store
 from rendezvous.store.when_full import free_when_full
@@ -296,10 +297,10 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             )
         app = build_app(server)
         add_dashboard(app, server)
-        add_ipfs_routes(
+        serve_ipfs_rpc(
             app,
-            store,
-            authenticate=is_worker(server.keys),
+            server,
+            may_upload=is_worker(server.keys),
             identity=lambda: None if (info := peer_settings()) is None else (info.id, info.addrs),
         )
         services = [
@@ -326,7 +327,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         if peer is not None:
             from rendezvous.peer.announce import Announcer, announce
 
-            services.append(publish_root_record(directory.swarm.former, peer, server))
+            services += _list_peer_services(peer, server, directory)
             announcer = Announcer(
                 server.fleet,
                 root=charter.peer_id,
@@ -393,6 +394,17 @@ def _list_acting_services(
     ]
     if server.webhook is not None:
         services.append(server.webhook.run())
+    return services
+
+
+def _list_peer_services(
+    peer: PeerThread, server: ApiServer, directory: RootDirectory
+) -> list[Coroutine[Any, Any, None]]:
+    services = [publish_root_record(directory.swarm.former, peer, server)]
+    if isinstance(server.store, KuboStore):
+        from rendezvous.peer.kubo import stay_connected
+
+        services.append(stay_connected(peer, server.store.identify))
     return services
 
 

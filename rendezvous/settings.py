@@ -122,6 +122,7 @@ _REQUIRES: Final = {
     "contract": "rpc",
     "public_rpc": "rpc",
     "chain_key": "rpc",
+    "ipfs_auth_file": "ipfs",
     "alert_secret_file": "alert_webhook",
 }
 
@@ -276,6 +277,9 @@ class RootSettings:
         default=None,
         parse=text,
         metavar="MULTIADDR",
+    )
+    ipfs_auth_file: Path | None = setting(
+        "file with the credential for --ipfs: bearer:TOKEN or basic:USER:PASSWORD", default=None, parse=directory
     )
     allow_private: bool = setting(
         "allow robots.txt requests and previews to access this machine and private networks",

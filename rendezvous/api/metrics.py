@@ -63,6 +63,11 @@ METRICS: Final[Mapping[str, Metric]] = {
         "histogram", "Time to handle a worker poll, including result verification.", {}, COMMIT_BOUNDS_S
     ),
     "swarm_turns_repeated_total": Metric("counter", "Retried polls that were served from the response cache."),
+    "swarm_uploaded_blocks_total": Metric(
+        "counter",
+        "Blocks received from workers, by protocol: ipfs (the IPFS HTTP API) or bundle (the root's own).",
+        {"via": ("ipfs", "bundle")},
+    ),
     "swarm_spot_checks_total": Metric(
         "counter",
         "Spot checks, by verdict: right (passed), refuted (failed) or unclear (inconclusive).",

@@ -24,7 +24,9 @@ async def upload_bundle(server: ApiServer, call: Call) -> Empty:
 
     The body is a bundle, as sent over a session. Each block is verified against its CID.
     """
-    await server.store.put_frames(read_bundle(call.raw))
+    frames = read_bundle(call.raw)
+    await server.store.put_frames(frames)
+    server.metrics.count("swarm_uploaded_blocks_total", len(frames), via="bundle")
     return Empty()
 
 

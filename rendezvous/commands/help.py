@@ -34,6 +34,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "drop_in_retention",
         "store",
         "ipfs",
+        "ipfs_auth_file",
         "max_disk",
     ),
     "Crawling": (

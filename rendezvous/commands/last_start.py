@@ -28,7 +28,7 @@ def save_options(data: Path, given: Mapping[str, Any], environment: Mapping[str,
         if isinstance(values, str):
             values = values.split(",") if setting.many else [values]
         for value in values if setting.field != "data" else ():
-            is_secret = setting.secret or re.search(r"//.*@|password", value)
+            is_secret = setting.secret or re.search(r"(//|:).*@|password", value)
             options += [f"--{setting.option}", setting.option.upper() if is_secret else value]
     with contextlib.suppress(OSError):  # the root also starts on a full disk
         write_private(data.expanduser() / LAST_START_FILE, shlex.join(options).encode())

@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import attrs
 import structlog
@@ -30,6 +30,8 @@ __all__ = ["Advertised", "PeerConfig", "PeerThread"]
 
 log = structlog.get_logger()
 
+_T = TypeVar("_T")
+
 #: Capacity of the outgoing message queue, which is ample at 20 messages per second.
 OUTBOX_SIZE: Final = 256
 #: Interval for checking the peer's addresses.
@@ -39,6 +41,7 @@ START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 5.0
 #: Time limit for finding lost blocks. API clients that are waiting for them give up after 30 s.
 FIND_TIMEOUT_S: Final = 15.0
+_CONNECT_TIMEOUT_S: Final = 30.0
 
 
 class PeerThread:
@@ -91,6 +94,10 @@ class PeerThread:
                 f"the peer did not start within {START_TIMEOUT_S:.0f} s", hint="pass --p2p off to run without it"
             ) from None
 
+    async def wait_started(self) -> None:
+        """Wait until the peer is listening or has failed to start, which only ``ready`` reports."""
+        await asyncio.wait([self._started])
+
     def publish(self, message: bytes) -> None:
         """Queue a gossip message. It is dropped if the queue is full or the peer is not running."""
         self._in_trio(lambda: self._send(message))
@@ -116,25 +123,46 @@ class PeerThread:
 
     async def find_blocks(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
         """Fetch blocks from connected peers and DHT providers, and return those that were found."""
-        results: asyncio.Queue[Mapping[Cid, bytes]] = asyncio.Queue()
+        blocks = await self._call(
+            lambda peer: peer.find_blocks(cids, timeout_s=FIND_TIMEOUT_S),
+            timeout_s=FIND_TIMEOUT_S + 1.0,
+            on_error=lambda exc: log.warning("search_failed", blocks=len(cids), error=repr(exc)),
+        )
+        return blocks or {}
 
-        def resolve(blocks: Mapping[Cid, bytes]) -> None:
-            self._in_asyncio(lambda: results.put_nowait(blocks))
+    async def connect(self, peer_id: str, addresses: Sequence[str]) -> bool:
+        """Connect to a trusted peer if necessary. Return True if it is now connected."""
+        is_connected = await self._call(
+            lambda peer: peer.connect(peer_id, addresses),
+            timeout_s=_CONNECT_TIMEOUT_S,
+            on_error=lambda exc: log.debug("peer_not_dialled", peer=peer_id, reason=repr(exc)),
+        )
+        return bool(is_connected)
 
-        async def find(peer: Peer) -> None:
-            blocks: Mapping[Cid, bytes] = {}
+    async def _call(
+        self, task: Callable[[Peer], Awaitable[_T]], *, timeout_s: float, on_error: Callable[[Exception], None]
+    ) -> _T | None:
+        """Run a task in the thread. Return None if it fails or times out, or if the peer is not running."""
+        results: asyncio.Queue[_T | None] = asyncio.Queue()
+
+        def resolve(result: _T | None) -> None:
+            self._in_asyncio(lambda: results.put_nowait(result))
+
+        async def run(peer: Peer) -> None:
+            result = None
             try:
-                blocks = await peer.find_blocks(cids, timeout_s=FIND_TIMEOUT_S)
-            except Exception as exc:  # noqa: BLE001 -- supervision boundary: a failed search must not stop the peer
-                log.warning("search_failed", blocks=len(cids), error=repr(exc))
+                with trio.move_on_after(timeout_s):
+                    result = await task(peer)
+            except Exception as exc:  # noqa: BLE001 -- supervision boundary: a failed task must not stop the peer
+                on_error(exc)
             finally:
-                resolve(blocks)
+                resolve(result)
 
-        self._start_task(find, otherwise=lambda: resolve({}))
-        with contextlib.suppress(TimeoutError):  # the thread exited during the search
-            async with asyncio.timeout(FIND_TIMEOUT_S + 1.0):
+        self._start_task(run, otherwise=lambda: resolve(None))
+        with contextlib.suppress(TimeoutError):  # the thread exited during the task
+            async with asyncio.timeout(timeout_s):
                 return await results.get()
-        return {}
+        return None
 
     async def stop(self) -> None:
         """Cancel the peer, wait for it to disconnect and join the thread."""

@@ -27,6 +27,7 @@ async def open_store(
     max_bytes: int | None = None,
     inline: Inline = nothing_inline,
     network_id: str = "",
+    authorization: str | None = None,
 ) -> AsyncIterator[RootStore]:
     """Open the configured store, and close any connections on exit.
 
@@ -36,6 +37,7 @@ async def open_store(
         max_bytes: The size limit of the directory.
         inline: A callback that looks up manifests in the ledger.
         network_id: See ``open_kubo_store``.
+        authorization: See ``open_kubo_store``.
 
     Raises:
         ConfigurationError: The settings conflict, or the directory is unusable.
@@ -50,5 +52,5 @@ async def open_store(
             "the disk limit applies to the data directory, but blocks are stored in Kubo",
             hint="remove --max-disk; Kubo is limited by the disk that holds its repository (IPFS_PATH)",
         )
-    async with open_kubo_store(ipfs, inline=inline, network_id=network_id) as store:
+    async with open_kubo_store(ipfs, inline=inline, network_id=network_id, authorization=authorization) as store:
         yield store

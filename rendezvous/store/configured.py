@@ -14,6 +14,7 @@ from rendezvous.ledger.db.engine import find_sqlite_file
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore, open_store
+from rendezvous.store.kubo_login import read_authorization
 from rendezvous.store.port import nothing_inline
 from rendezvous.store.s3 import has_blocks, open_s3_store
 from swarm.errors import ConfigurationError
@@ -57,6 +58,7 @@ async def open_configured_store(
         max_bytes=settings.max_disk,
         inline=inline,
         network_id=directory.swarm.network_id,
+        authorization=read_authorization(settings.ipfs_auth_file) if settings.ipfs_auth_file else None,
     ) as store:
         store.other_ledger = _find_other_ledger(directory, reader)
         yield store

@@ -50,6 +50,13 @@ class _Disk(msgspec.Struct):
     free_space: int
 
 
+class _Identity(msgspec.Struct):
+    """The ``id`` response."""
+
+    ID: str
+    Addresses: list[str] | None = None
+
+
 class _Repository(msgspec.Struct):
     """The ``repo/stat`` response, in bytes."""
 
@@ -64,6 +71,7 @@ async def open_kubo_store(
     timeout_s: float = KUBO_TIMEOUT_S,
     clock: Callable[[], float] = time.time,
     network_id: str = "",
+    authorization: str | None = None,
 ) -> AsyncIterator[KuboStore]:
     """Open a Kubo store, and close its connections on exit.
 
@@ -73,6 +81,7 @@ async def open_kubo_store(
         timeout_s: The timeout per call.
         clock: A source of Unix time.
         network_id: The swarm's ID. It protects the blocks from the garbage collection of other swarms.
+        authorization: The ``Authorization`` header, if Kubo requires one.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
@@ -80,6 +89,8 @@ async def open_kubo_store(
     """
     url = rpc_url(multiaddr)
     async with open_session(aiohttp.ClientTimeout(total=timeout_s)) as session:
+        if authorization is not None:
+            session.headers["Authorization"] = authorization
         store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock, network_id=network_id)
         await store.check()
         yield store
@@ -198,14 +209,22 @@ class KuboStore(RootStore):
         await self.sweep(_AllExcept(cid), min_age_s=-math.inf)
         return existed
 
+    async def identify(self) -> tuple[str, list[str]]:
+        """Return Kubo's peer ID and libp2p addresses, or raise ``IpfsUnreachable``."""
+        try:
+            identity = msgspec.convert(await self._client.call("id"), _Identity)
+        except msgspec.ValidationError as exc:
+            raise IpfsUnreachable(self._client.address, f"invalid id response: {exc}") from exc
+        return identity.ID, identity.Addresses or []
+
     async def peer_ids(self) -> tuple[str, ...]:
         """Return Kubo's peer ID. The store also works if the ``id`` call is forbidden."""
         try:
-            peer_id = (await self._client.call("id")).get("ID")
+            peer_id, _ = await self.identify()
         except IpfsUnreachable as exc:
             log.warning("kubo_id_unknown", reason=str(exc))
             return ()
-        return (peer_id,) if isinstance(peer_id, str) and peer_id else ()
+        return (peer_id,) if peer_id else ()
 
     async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         started_at = self._clock()

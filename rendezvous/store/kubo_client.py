@@ -169,6 +169,9 @@ class KuboClient:
                     message = f"HTTP {response.status}: {body[:200].decode(errors='replace')}"
                     with suppress(IpfsUnreachable, KeyError):
                         message = str(self._decode(body)["Message"])
+                    if response.status in (401, 403):
+                        hint = f"pass --ipfs-auth-file with an AuthSecret that may use /api/v0/{command}"
+                        raise KuboError(self.address, message.strip(), hint=hint)
                     raise self._error(message)
                 yield response
         except (aiohttp.ClientError, TimeoutError) as exc:

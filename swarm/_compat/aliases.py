@@ -323,6 +323,7 @@ MOVED: Final = {
     "swarm.spiders.process": "swarm.crawler.spiders.process",
     "swarm.spiders.scrapy_runner": "swarm.crawler.spiders.scrapy_runner",
     "swarm.spiders.state": "swarm.crawler.spiders.state",
+    "swarm.storage.swarm_key_adapter": "swarm.storage.tls_adapters",
     "swarm.submissions": "swarm.api.submissions",
     "swarm.supervisor": "swarm.process.sd_notify",
     "swarm.turn_wire": "swarm.protocol.poll",

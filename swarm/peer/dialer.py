@@ -7,6 +7,7 @@ for DHT lookups, follow the same rules through ``patches.host.Admission``.
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
@@ -242,6 +243,17 @@ class Dialer(INotifee):
         if vouched:
             self._rule.vouch(address)
         return await self._dial_found(host, parsed.peer_id, [Multiaddr(parsed.transport)], found_by=BOOTSTRAP)
+
+    async def dial_trusted(self, host: BasicHost, peer_id: str, addresses: Sequence[str]) -> bool:
+        """Dial a peer at its current addresses, which may be private, regardless of earlier failures."""
+        transports = []
+        for address in addresses:
+            with contextlib.suppress(MalformedInput):  # another transport, such as QUIC
+                self._rule.vouch(address)
+                transports.append(Multiaddr(parse_address(address).transport))
+        self._failures.record_success(peer_id)
+        host.get_peerstore().clear_addrs(parse_peer_id(peer_id))
+        return await self._dial_found(host, peer_id, transports, found_by=BOOTSTRAP)
 
     async def _dial_found(
         self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr], *, found_by: str

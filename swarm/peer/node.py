@@ -236,6 +236,15 @@ class Peer:
         node = self._alive()
         return await node.dialer.dial(node.host, address, vouched=vouched)
 
+    async def connect(self, peer_id: str, addresses: Sequence[str]) -> bool:
+        """Connect to a trusted peer that is known to be running. Return True if it is now connected.
+
+        Raises:
+            ClosedError: the peer is closed or restarting.
+        """
+        node = self._alive()
+        return peer_id in self.peers() or await node.dialer.dial_trusted(node.host, peer_id, addresses)
+
     def serve_blocks(self, get: GetBlock) -> None:
         """Serve the blocks that ``get`` returns to the roots and the peers in ``serve_to``."""
         self._get_block = get

@@ -100,17 +100,20 @@ class IpfsUploader:
         session = self._client._client._session
         if find_proxy(url):
             session.family = socket.AF_UNSPEC  # otherwise the scheme becomes "http+ip4", which matches no proxy
-        elif url.startswith("http:"):
+        else:
+            session.verify = session.merge_environment_settings(url, {}, None, None, None)["verify"]
             session.trust_env = False  # requests would use a proxy even for localhost
         for adapter in session.adapters.values():
             # ipfshttpclient 0.7.0 passes ``strict``, which is deprecated in urllib3 2 and rejected in urllib3 3.
             adapter.poolmanager.connection_pool_kw.pop("strict", None)
-        if key_id is not None:
-            from swarm.storage.swarm_key_adapter import SwarmKeyAdapter
+        if api_key is not None:
+            session.auth = lambda request: request  # otherwise an entry in ~/.netrc would replace the key
+        if key_id is not None or url.startswith("https:"):
+            from swarm.storage.tls_adapters import SwarmKeyAdapter, SystemTrustAdapter
 
             session.family = socket.AF_UNSPEC
             session.adapters.clear()  # leave no way to send the API key over plain HTTP
-            session.mount("https://", SwarmKeyAdapter(key_id))
+            session.mount("https://", SystemTrustAdapter() if key_id is None else SwarmKeyAdapter(key_id))
 
     def __enter__(self) -> Self:
         return self

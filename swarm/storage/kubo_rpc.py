@@ -55,6 +55,12 @@ def rpc_url(multiaddr: str) -> str:
     Raises:
         ConfigurationError: The multiaddr does not match ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/http|/https]``.
     """
+    if "@" in multiaddr or "?" in multiaddr:  # do not repeat a password or a token
+        raise ConfigurationError(
+            "the IPFS RPC address must be a multiaddr without credentials",
+            hint="example: /ip4/127.0.0.1/tcp/5001\n"
+            "to log in, pass --ipfs-auth-file to swarm-root, or set SWARM_IPFS_TOKEN for swarm",
+        )
     parts = multiaddr.split("/")
     try:
         _, kind, host, transport, port, *scheme = parts

@@ -70,6 +70,7 @@ class SwarmSettings(Response, frozen=True):
     limits: dict[str, int] = {}
     dht: DhtSettings = DhtSettings()
     #: Peer IDs of the Kubo nodes that store the roots' blocks. Workers serve them blocks but ignore their gossip.
+    #: If there is one, workers prefer the IPFS API for their uploads.
     stores: tuple[str, ...] = ()
     #: The origin on whose behalf requests are signed, such as ``https://bots.example``. None disables signing.
     signature_agent: str | None = None

@@ -308,6 +308,7 @@ async def work(
             awaits_pay=payee.awaits_pay,
             reserve_space=means.reserve_space,
             track=copies.add,
+            uses_kubo=lambda: bool(api.settings.swarm.stores),
         )
         journal.bind_to_swarm(api.key_id)
         if not settings.keep_results:

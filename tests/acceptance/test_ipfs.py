@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
+from swarm.protocol.identity import write_private
 from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import RootApi, Scene, Worker, noop, until
 from tests.free_port import free_port
@@ -18,6 +21,52 @@ from tests.kubo import Kubo, make_kubo, running_kubo
 from tests.patience import TEST_TIMEOUT_S
 
 PAGES = 12
+
+
+def test_results_pass_through_the_ipfs_api_to_a_kubo_with_a_password(scene: Scene) -> None:
+    secret = "bearer:hunter2"
+    configuration = {
+        "Addresses.API": f'"/ip4/127.0.0.1/tcp/{free_port()}"',
+        "API.Authorizations": json.dumps({"root": {"AuthSecret": secret, "AllowedPaths": ["/api/v0"]}}),
+    }
+    token = secret.removeprefix("bearer:")
+    kubo = scene.closing.enter_context(
+        running_kubo(scene.directory / "kubo", configuration=configuration, secret=token)
+    )
+    write_private(scene.directory / "auth", secret.encode())
+    root = scene.root("--host-rate", "0", "--ipfs", kubo.multiaddr, "--ipfs-auth-file", str(scene.directory / "auth"))
+    scene.worker(root, "--p2p", "off", name="alice")
+
+    job = root.api.submit([noop(size=20_000 + number) for number in range(3)])["job"]
+    root.api.wait_done(job)
+    assert _count_uploads(root.api) == {"ipfs": 3, "bundle": 0}
+    large = root.api.submit([noop(size=3_000_000)])["job"]
+    root.api.wait_done(large)
+    assert _count_uploads(root.api)["ipfs"] == 3
+    assert _count_uploads(root.api)["bundle"] > 0
+
+    peer = root.api.call("GET", "/settings").ok()["peer"]
+    key = root.operator_key
+    task = next(root.api.tasks_of(job))
+    cat = ("--api", peer["ipfs"], "--api-auth", f"bearer:{key}", "cat")
+    assert json.loads(kubo.command(*cat, task["result"]))["task"] == task["id"]
+    with pytest.raises(AssertionError, match="could not find"):
+        kubo.command(*cat, raw_cid(b"missing"))
+    with pytest.raises(AssertionError, match="API key"):
+        kubo.command("--api", peer["ipfs"], "cat", task["result"])
+
+    def is_peer() -> bool:
+        return peer["id"] in kubo.command("--api-auth", secret, "swarm", "peers")
+
+    until(is_peer, "the root to connect")
+    kubo.stop()
+    kubo.start()  # on another libp2p port
+    until(is_peer, "the root to connect again")
+
+
+def _count_uploads(api: RootApi) -> dict[str, float]:
+    samples = re.findall(r'swarm_uploaded_blocks_total{via="(\w+)"} (.+)', api.call("GET", "/metrics").raw.decode())
+    return {via: float(count) for via, count in samples}
 
 
 def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
@@ -38,6 +87,12 @@ def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
         for task in results:
             for content in assert_result_stored(root.api, task).content_refs():
                 assert kubo.command("block", "stat", "--offline", content.cid)
+
+        archive = re.findall(r"baf\w+", scene.swarm("publish", job, "--yes", "--ipfs", kubo.multiaddr))[0]
+        assert "recursive" in kubo.command("pin", "ls", archive)
+        pinned = set(kubo.command("refs", "-r", archive).split())
+        for task in results:
+            assert {task["result"], *(ref.cid for ref in assert_result_stored(root.api, task).content_refs())} <= pinned
 
         kubo.stop()
         for worker in workers:

@@ -44,7 +44,7 @@ class Wanted(Request, frozen=True):
 async def content(server: ApiServer, call: Call) -> web.Response | Refusal:
     """Download a raw block by its CID."""
     parse_cid(call.path("cid"))  # raises if it is invalid
-    available, headers = await _read_blocks(server, call.identity.owner_filter, [call.path("cid")])
+    available, headers = await read_blocks(server, call.identity.owner_filter, [call.path("cid")])
     block = available.get(call.path("cid"))
     if block is None:
         message = f"block {call.path('cid')} was not found on the root or on any connected worker"
@@ -70,7 +70,7 @@ async def contents(server: ApiServer, call: Posted[Wanted]) -> web.Response:
     size_bytes, started_at = 0, server.clock()
     for start in range(0, len(body.cids), READ_BATCH_SIZE):
         cids = body.cids[start : start + READ_BATCH_SIZE]
-        batch, batch_headers = await _read_blocks(server, call.identity.owner_filter, cids)
+        batch, batch_headers = await read_blocks(server, call.identity.owner_filter, cids)
         available |= batch
         headers |= batch_headers
         size_bytes += sum(map(len, batch.values()))
@@ -114,7 +114,7 @@ def _list_small_records(manifest: bytes) -> list[Cid]:
     return [ref.cid for ref in refs if is_raw(ref.cid)]
 
 
-async def _read_blocks(
+async def read_blocks(
     server: ApiServer, owner: str | None, cids: Sequence[Cid]
 ) -> tuple[dict[Cid, bytes], dict[str, str]]:
     """Read the blocks that a caller may see, recovering missing ones from workers. A header flags any recovery."""

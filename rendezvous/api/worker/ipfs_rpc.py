@@ -1,4 +1,4 @@
-"""An authenticated subset of Kubo's RPC API, through which workers upload results.
+"""An authenticated subset of Kubo's RPC API, through which workers upload results and others read them.
 
 Kubo's own port is never exposed, because it has open debug endpoints. These endpoints are compatible with Kubo clients
 such as ``ipfshttpclient``: unknown options are ignored and errors use Kubo's JSON format. Each requires an API key and
@@ -8,7 +8,7 @@ Differences from Kubo:
 
 - Content is always split into raw leaves of 1 MiB, so it has exactly one CID.
 - Incomplete content is an error instead of a truncated response.
-- Errors use specific HTTP statuses instead of always 500.
+- Errors use specific HTTP statuses instead of always 500, unless the ``ipfs`` command would misreport them.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import asyncio
 import platform
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import aiohttp
@@ -29,16 +30,20 @@ from rendezvous.api.http.integers import whole_number
 from rendezvous.store import RootStore
 from swarm import __version__
 from swarm.content.car import CAR_TYPE, CarReader
-from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, parse_cid, raw_cid
+from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, is_raw, parse_cid, raw_cid
 from swarm.content.walk import FileWalk
 from swarm.errors import PeerError, StoreFull, UnreachableError
-from swarm.model import AGENT, Cid
+from swarm.model import AGENT, Cid, Refusal, RefusalCode
 from swarm.storage.kubo_rpc import NOT_FOUND
 
 log = structlog.get_logger()
 
 #: Returns whether a request's API key may use these endpoints.
 Authenticate = Callable[[web.Request], Awaitable[bool]]
+#: Returns a block, or None if it is missing or hidden from the caller.
+ReadBlock = Callable[[Cid], Awaitable[bytes | None]]
+#: Returns the reader for a request's API key.
+AuthorizeRead = Callable[[web.Request], Awaitable[ReadBlock | Refusal]]
 #: Returns the root's peer ID and addresses, or None if it has no peer.
 Identity = Callable[[], tuple[str, Sequence[str]] | None]
 
@@ -59,6 +64,9 @@ CHUNK_BYTES: Final = 64 * 1024
 RPC_VERSION: Final = "0.7.0"
 CODECS: Final = {"raw": raw_cid, "dag-pb": dag_pb_cid, "protobuf": dag_pb_cid}
 MAX_OFFSET: Final = 2**63 - 1
+#: The ``ipfs`` command, which reports every 404 as "command not found".
+_IPFS_COMMAND_AGENT: Final = "go-ipfs-cmds"
+_READER: Final[web.RequestKey[ReadBlock]] = web.RequestKey("ipfs_reader")
 
 
 class _RpcError(Exception):
@@ -70,7 +78,13 @@ class _RpcError(Exception):
 
 
 def add_ipfs_routes(
-    app: web.Application, store: RootStore, *, authenticate: Authenticate, identity: Identity = lambda: None
+    app: web.Application,
+    store: RootStore,
+    *,
+    authenticate: Authenticate,
+    identity: Identity = lambda: None,
+    authorize_read: AuthorizeRead | None = None,
+    count_blocks: Callable[[int], None] = lambda _: None,
 ) -> None:
     """Add the RPC endpoints to an application.
 
@@ -79,30 +93,48 @@ def add_ipfs_routes(
         store: the block store.
         authenticate: checks a request's API key.
         identity: provides the response to ``id``.
+        authorize_read: replaces ``authenticate`` for the commands that store nothing.
+        count_blocks: called with the number of blocks after each write.
     """
-    rpc = _Rpc(store, identity)
-    for command, handler in {
-        "add": rpc.add,
-        "cat": rpc.cat,
-        "block/get": rpc.block_get,
-        "block/put": rpc.block_put,
-        "dag/import": rpc.dag_import,
-        "id": rpc.id,
-        "version": rpc.version,
-    }.items():
-        app.router.add_post(f"/api/v0/{command}", _guarded(handler, authenticate))
+
+    async def require_worker(request: web.Request) -> None:
+        if not await authenticate(request):
+            raise _RpcError("send a worker's API key as 'Authorization: Bearer KEY'", status=403)
+
+    async def require_reader(request: web.Request) -> None:
+        if authorize_read is None:
+            await require_worker(request)
+            request[_READER] = partial(store.get, recover=True)
+            return
+        reader = await authorize_read(request)
+        if isinstance(reader, Refusal):
+            raise _RpcError(reader.message, status=429 if reader.code is RefusalCode.RATE_LIMITED else 403)
+        request[_READER] = reader
+
+    rpc = _Rpc(store, identity, count_blocks)
+    for command, handler, authorize in (
+        ("add", rpc.add, require_worker),
+        ("cat", rpc.cat, require_reader),
+        ("block/get", rpc.block_get, require_reader),
+        ("block/put", rpc.block_put, require_worker),
+        ("dag/import", rpc.dag_import, require_worker),
+        ("id", rpc.id, require_reader),
+        ("version", rpc.version, require_reader),
+    ):
+        app.router.add_post(f"/api/v0/{command}", _guarded(handler, authorize))
 
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def _guarded(handler: Handler, authenticate: Authenticate) -> Handler:
+def _guarded(handler: Handler, authorize: Callable[[web.Request], Awaitable[None]]) -> Handler:
     async def guarded(request: web.Request) -> web.StreamResponse:
         try:
-            if not await authenticate(request):
-                raise _RpcError("send a worker's API key as 'Authorization: Bearer KEY'", status=403)
+            await authorize(request)
             return await handler(request)
         except _RpcError as exc:
+            if exc.status == 404 and request.headers.get("User-Agent", "").startswith(_IPFS_COMMAND_AGENT):
+                return _error_response(str(exc), 500)
             return _error_response(str(exc), exc.status)
         except PeerError as exc:
             return _error_response(str(exc), 400)
@@ -119,9 +151,14 @@ def _guarded(handler: Handler, authenticate: Authenticate) -> Handler:
 
 
 class _Rpc:
-    def __init__(self, store: RootStore, identity: Identity) -> None:
+    def __init__(self, store: RootStore, identity: Identity, count_blocks: Callable[[int], None]) -> None:
         self._store = store
         self._identity = identity
+        self._count_blocks = count_blocks
+
+    async def _put(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
+        await self._store.put_many(blocks)
+        self._count_blocks(len(blocks))
 
     async def add(self, request: web.Request) -> web.StreamResponse:
         """Split files into blocks and store them. Respond with one JSON line per file."""
@@ -146,17 +183,17 @@ class _Rpc:
 
     async def _store_block(self, cid: Cid, block: bytes, *, only_hash: bool) -> None:
         if not only_hash:
-            await self._store.put(cid, block)
+            await self._put([(cid, block)])
 
     async def cat(self, request: web.Request) -> web.StreamResponse:
         """Stream content or a byte range of it. Fail if any block is missing."""
         cid = _parse_cid_arg(request)
         offset_bytes, length_bytes = _parse_size(request, "offset") or 0, _parse_size(request, "length")
-        missing = await self._store.missing([(cid, None)])
-        if missing:
-            raise _not_found(missing[0])
         walk = FileWalk(cid, max_bytes=MAX_OFFSET, offset_bytes=offset_bytes, length_bytes=length_bytes)
-        content = await self._read_next(walk)
+        content = await self._read_next(request, walk)
+        if not is_raw(cid):
+            for missing in await self._store.missing([(cid, None)]):
+                await self._read(request, missing)  # recover it now, while an error can still be reported
         size_bytes = max(0, (walk.size_bytes or 0) - offset_bytes)
         if length_bytes is not None:
             size_bytes = min(size_bytes, length_bytes)
@@ -167,7 +204,7 @@ class _Rpc:
         try:
             await _send(response, content)
             while walk.wanted is not None:
-                await _send(response, await self._read_next(walk))
+                await _send(response, await self._read_next(request, walk))
         except (_RpcError, PeerError, UnreachableError, TimeoutError) as exc:
             # The headers are already sent. Abort, so that the client cannot mistake a partial body for a complete one.
             log.warning("cat_cut", cid=cid, reason=str(exc) or "the client stopped reading")
@@ -175,19 +212,18 @@ class _Rpc:
                 request.transport.abort()
         return response
 
-    async def _read_next(self, walk: FileWalk) -> bytes:
-        cid = walk.wanted or ""
-        block = await self._store.get(cid)
+    async def _read_next(self, request: web.Request, walk: FileWalk) -> bytes:
+        return walk.feed(await self._read(request, walk.wanted or ""))
+
+    async def _read(self, request: web.Request, cid: Cid) -> bytes:
+        block = await request[_READER](cid)
         if block is None:
             raise _not_found(cid)
-        return walk.feed(block)
+        return block
 
     async def block_get(self, request: web.Request) -> web.StreamResponse:
         """Return one block."""
-        cid = _parse_cid_arg(request)
-        block = await self._store.get(cid, recover=True)
-        if block is None:
-            raise _not_found(cid)
+        block = await self._read(request, _parse_cid_arg(request))
         return web.Response(
             body=block, content_type="application/vnd.ipld.raw", headers={"X-Content-Type-Options": "nosniff"}
         )
@@ -210,7 +246,7 @@ class _Rpc:
                 block = await _read_block(part, min(MAX_BLOCK_BYTES, remaining_bytes))
                 remaining_bytes -= len(block)
                 cid = cid_of(block)
-                await self._store.put(cid, block)
+                await self._put([(cid, block)])
                 lines.append({"Key": cid, "Size": len(block)})
         return _json_response(*lines)
 
@@ -237,11 +273,11 @@ class _Rpc:
                         blocks += 1
                         block_bytes += len(block)
                     if batch_bytes >= WRITE_BATCH_BYTES:
-                        await self._store.put_many(batch)
+                        await self._put(batch)
                         batch, batch_bytes = [], 0
                 car.close()
             if batch:
-                await self._store.put_many(batch)
+                await self._put(batch)
         return _json_response({"Stats": {"BlockCount": blocks, "BlockBytesCount": block_bytes}})
 
     async def id(self, _request: web.Request) -> web.StreamResponse:

@@ -171,6 +171,7 @@ async def _store_blocks(server: ApiServer, session: Session, message: bytes) -> 
     blocks = read_bundle(message) if is_bundle else read_car(message)
     if server.limiter.charge_key(session.caller.digest) is not None:
         return
+    server.metrics.count("swarm_uploaded_blocks_total", len(blocks), via="bundle")
     await session.take_received().save(server.store)
     if is_bundle:
         session.set_received(await receive_bundle(blocks, server.store))

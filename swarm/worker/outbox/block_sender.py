@@ -1,7 +1,8 @@
 """Transfer of result blocks to the root or its IPFS API.
 
-Blocks travel in compressed bundles. If the receiver does not accept a bundle, they are sent uncompressed: over the
-root's session if they are small, otherwise to the IPFS API.
+If the root stores results in Kubo, blocks go to its IPFS API, unless there is a backlog or that API fails. Otherwise
+they travel in compressed bundles. If the receiver does not accept a bundle, they are sent uncompressed: over the root's
+session if they are small, otherwise to the IPFS API.
 
 Failed uploads are retried with backoff, without the bundles that have arrived. The worker requests no tasks in the
 meantime.
@@ -9,9 +10,10 @@ meantime.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, Protocol
 
 import structlog
@@ -25,6 +27,7 @@ from swarm.model import Cid, RefusalCode, TaskId
 from swarm.net.backoff import backoff
 from swarm.net.byte_counts import add_transfer
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
+from swarm.worker.outbox.backlog import BacklogMeter
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.storage import ContentLostError, Storage, compress_file
 
@@ -34,6 +37,8 @@ log = structlog.get_logger()
 #: outstanding results after an outage.
 FIRST_WAIT_S: Final = 1.0
 LAST_WAIT_S: Final = 15.0
+#: After the IPFS API has failed, bundles replace it for this long. A proxy may block it permanently.
+_IPFS_PAUSE_S: Final = 60.0
 
 HOLD_IPFS: Final = "the IPFS API is not responding"
 
@@ -88,9 +93,10 @@ class BlockSender:
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         rng: the source of jitter.
-        send_bundle: tried first, if given.
+        send_bundle: sends compressed results, if given.
         stalled: called after ``hold`` with the same reason, and an error that has the cause and the remedy.
         admit: called for each result if the root's store is full. It returns False to drop the upload.
+        uses_kubo: returns whether the root stores results in Kubo.
     """
 
     def __init__(
@@ -105,7 +111,11 @@ class BlockSender:
         send_bundle: SendBundle | None = None,
         stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None,
         admit: Callable[[JournalRecord], Awaitable[bool]] | None = None,
+        uses_kubo: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._uses_kubo = uses_kubo
+        self._backlog = BacklogMeter()
+        self._ipfs_paused_until = -math.inf
         self._admit = admit
         self._stalled = stalled
         self._send_bundle = send_bundle
@@ -121,6 +131,12 @@ class BlockSender:
         #: The results whose last upload failed.
         self._failing: set[Key] = set()
 
+    async def prepare(self) -> None:
+        """Create an uploader if the root uses Kubo, so that the first result does not wait for its slow import."""
+        if self._uses_kubo():
+            with suppress(ConfigurationError):  # the first upload reports it
+                self._idle_uploaders.append(await trio.to_thread.run_sync(self._open_uploader))
+
     async def send(self, records: Sequence[JournalRecord], *, via_session: bool = True) -> dict[Key, str]:
         """Upload the blocks of some results.
 
@@ -131,6 +147,8 @@ class BlockSender:
         Returns:
             An error message for each result whose blocks are missing locally.
         """
+        if via_session and self._uses_kubo() and (lost := await self._try_ipfs_api(records)) is not None:
+            return lost
         delays, restarted = retry_delays(self._rng), False
         delivered: set[Cid] = set()
         pending = records
@@ -149,6 +167,20 @@ class BlockSender:
                     self._record_success(records)
                     return lost
             restarted, via_session = attempt.cancelled_caught, False
+
+    async def _try_ipfs_api(self, records: Sequence[JournalRecord]) -> dict[Key, str] | None:
+        """Upload results like ``send``, with one attempt. Return None if they have to be sent in a bundle."""
+        now = trio.current_time()
+        has_backlog = self._backlog.record_batch([record.size_bytes for record in records], now=now)
+        if has_backlog or now < self._ipfs_paused_until:
+            return None
+        with self._restartable():
+            try:
+                return await self._send_to_ipfs_api(records)
+            except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
+                log.info("ipfs_upload_failed", reason=str(exc), bundles_for_s=_IPFS_PAUSE_S)
+                self._ipfs_paused_until = trio.current_time() + _IPFS_PAUSE_S
+        return None
 
     def _record_failure(self, records: Sequence[JournalRecord], error: SwarmError) -> None:
         hint = error.hint or "check the root's log, and any proxy between this worker and the root"
@@ -172,13 +204,16 @@ class BlockSender:
         size_bytes = sum(record.size_bytes for record in records)
         if via_session and await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
             return lost
+        return await self._send_to_ipfs_api(records)
+
+    async def _send_to_ipfs_api(self, records: Sequence[JournalRecord]) -> dict[Key, str]:
         # Safe to abandon: the upload has its own timeout and is idempotent.
         lost = await trio.to_thread.run_sync(
             self._put_blocks,
             records,
             abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
         )
-        add_transfer(sent_bytes=size_bytes)
+        add_transfer(sent_bytes=sum(record.size_bytes for record in records))
         return lost
 
     async def _send_compressed(
@@ -212,11 +247,16 @@ class BlockSender:
         """Retry in-flight uploads after a reconnect instead of waiting for their timeout."""
         for attempt in self._attempts:
             attempt.cancel()
+        self._ipfs_paused_until = -math.inf
+        self.close()  # the root's URL or the API key may have changed
 
     def _put_blocks(self, records: Sequence[JournalRecord]) -> dict[Key, str]:
         """Upload blocks, in a thread. An uploader that fails is discarded."""
         lost: dict[Key, str] = {}
-        uploader = self._idle_uploaders.pop() if self._idle_uploaders else self._open_uploader()
+        try:
+            uploader = self._idle_uploaders.pop()
+        except IndexError:
+            uploader = self._open_uploader()
         try:
             uploader.put_blocks(self._decompress(records, lost))
         except BaseException:
@@ -247,5 +287,6 @@ class BlockSender:
 
     def close(self) -> None:
         """Close the uploaders' connections."""
-        while self._idle_uploaders:
-            self._idle_uploaders.pop().close()
+        with suppress(IndexError):  # an upload's thread may take the last one
+            while self._idle_uploaders:
+                self._idle_uploaders.pop().close()

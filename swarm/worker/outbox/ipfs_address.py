@@ -56,7 +56,13 @@ def open_uploader(api: ApiClient) -> PutBlocks:
     from swarm.storage.ipfs import IpfsUploader  # slow to import
 
     address, is_root = ipfs_address(api.settings, api.url)
-    api_key = api.api_key if is_root else None
-    path = urlsplit(api.url).path if is_root else ""
-    key_id = api.trust.key_id if is_root else None
-    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root, path=path, key_id=key_id)
+    if not is_root:
+        return IpfsUploader(address, api_key=None, timeout_s=UPLOAD_TIMEOUT_S)
+    return IpfsUploader(
+        url_to_multiaddr(api.url),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
+        api_key=api.api_key,
+        timeout_s=UPLOAD_TIMEOUT_S,
+        is_root=True,
+        path=urlsplit(api.url).path,
+        key_id=api.trust.key_id,
+    )

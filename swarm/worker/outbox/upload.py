@@ -149,7 +149,7 @@ class Uploads:
         journal: persists the outcomes.
         storage: holds their blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks, send_bundle: see ``BlockSender``.
+        send_blocks, send_bundle, uses_kubo: see ``BlockSender``.
         max_owed_bytes: the backlog above which the worker stops requesting tasks.
         rng: the source of jitter.
         prove: signs completions, if given.
@@ -177,6 +177,7 @@ class Uploads:
         send_bundle: SendBundle | None = None,
         reserve_space: Callable[[TaskId, int], Awaitable[bool | None]] | None = None,
         track: Callable[[JobId, Iterable[Cid]], None] = lambda _job, _cids: None,
+        uses_kubo: Callable[[], bool] = lambda: False,
     ) -> None:
         self._reserve_space = reserve_space
         self._track = track
@@ -196,6 +197,7 @@ class Uploads:
             resume=hooks.resume,
             stalled=hooks.stalled,
             admit=self._admit,
+            uses_kubo=uses_kubo,
             rng=rng,
         )
         self._max_backlog_bytes = max_owed_bytes
@@ -319,6 +321,7 @@ class Uploads:
     async def run(self) -> None:
         """Upload and report queued results until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._sender.prepare)
             nursery.start_soon(self._upload_small)
             nursery.start_soon(self._wait_for_room)
             for _ in range(MAX_CONCURRENT_UPLOADS):

@@ -90,6 +90,26 @@ async def test_worker_needs_only_the_link(alice: Identity, tmp_path: Path, host:
         assert "/api/v0/dag/import" in root.requested_paths
 
 
+async def test_uploader_trusts_the_system_cas_and_checks_the_host(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def upload_unpinned(url: str) -> None:
+        with IpfsUploader(url_to_multiaddr(url), api_key="secret", is_root=True) as uploader:
+            uploader.put_blocks([BLOCK])
+
+    ca_file, context = make_certificate(tmp_path)
+    async with open_root(context) as root, open_root(context, host="127.0.0.2") as impostor:
+        with pytest.raises(IpfsUnreachable, match="certificate"):
+            await trio.to_thread.run_sync(upload_unpinned, root.url)
+        for variable in ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE"):  # --ca-file sets the second
+            monkeypatch.setenv(variable, str(ca_file))
+            await trio.to_thread.run_sync(upload_unpinned, root.url)
+            with pytest.raises(IpfsUnreachable, match="mismatch"):
+                await trio.to_thread.run_sync(upload_unpinned, impostor.url)
+            monkeypatch.delenv(variable)
+        assert root.requested_paths == ["/api/v0/dag/import"] * 2
+
+
 async def test_worker_sends_nothing_to_a_server_with_another_key(alice: Identity, tmp_path: Path) -> None:
     async with open_root(create_context(OTHER_SEED, tmp_path)) as impostor:
         with pytest.raises(ApiUnreachable, match=f"not signed by the swarm key {KEY_ID}") as caught:

@@ -158,6 +158,22 @@ async def test_completions_do_not_reveal_a_private_manifest_as_records(tmp_path:
         assert list((await dave.get(f"/v1/jobs/{job}/completions", Prefer="blocks")).data["blocks"]) == [manifest]
 
 
+async def test_ipfs_rpc_shows_a_private_manifest_only_to_its_owner(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol, dave = await api.worker("alice"), await api.requester("carol"), await api.requester("dave")
+        task = {"kind": "noop", "urls": ["http://tea.example/"]}
+        await carol.post("/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}})
+        (grant,) = (await alice.poll(want=1, hello=msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))))["grants"]
+        private = alice.done(grant)
+        await alice.poll(done=[private])
+
+        for command in ("cat", "block/get"):
+            path = f"/api/v0/{command}?arg={private['cid']}"
+            assert [(await caller.post(path, {})).status for caller in (carol, dave, alice)] == [200, 404, 404]
+        for command in ("add", "block/put", "dag/import"):
+            assert (await carol.post(f"/api/v0/{command}", {})).status == 403
+
+
 def test_client_verifies_the_blocks_of_completions() -> None:
     task, records = "0192a000-0000-7000-8000-000000000001", b'{"n":1}'
     outcome = UrlOutcome(url="", records=ContentRef(raw_cid(records), len(records)))

@@ -1,14 +1,29 @@
-"""A ``requests`` adapter for uploads to a root that runs with ``--tls``."""
+"""``requests`` adapters that make uploads trust the same certificates as a worker's other connections."""
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 
 from requests.adapters import HTTPAdapter
 
+from swarm.net.certificates import LazyTrustContext
 from swarm.protocol.root_certificate import trust_swarm_key
 
 __all__: list[str] = []
+
+
+class SystemTrustAdapter(HTTPAdapter):
+    """An adapter that trusts the system's CAs as well as those of ``requests``."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._context = LazyTrustContext(ssl.PROTOCOL_TLS_CLIENT, trust_system=True)
+
+    def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
+        """Configure the connection pool before each request."""
+        super().cert_verify(conn, url, verify, cert)
+        conn.conn_kw["ssl_context"] = self._context
 
 
 class SwarmKeyAdapter(HTTPAdapter):
