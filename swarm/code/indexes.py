@@ -32,6 +32,7 @@ T = TypeVar("T")
 _INDEX_SETTINGS: Final = frozenset(
     {"allow-insecure-host", "cache-dir", "extra-index-url", "find-links", "index", "index-strategy", "index-url"}
     | {"keyring-provider", "native-tls", "no-index", "offline", "system-certs"}
+    | {"python-downloads", "python-downloads-json-url", "python-install-mirror"}
 )
 _LOCATION_SETTINGS: Final = frozenset({"cache-dir", "extra-index-url", "find-links", "index-url", "url"})
 #: uv exits with 2 for other errors, such as those of the network.
@@ -112,7 +113,7 @@ class Indexes:
             file = Path(directory, "uv.toml")  # URLs may have passwords, so they are not arguments
             file.write_text("".join(f"{name} = {_format_toml(value)}\n" for name, value in settings.items()), "utf-8")
             command = [uv.find_uv_bin(), *arguments, f"--config-file={file}", "--color=never"]
-            if arguments[0] != "python":  # that command would not print its list
+            if arguments[0] != "python":  # that command would not print its errors
                 command.append("--quiet")
             return subprocess.run(
                 command, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", env=variables, check=False

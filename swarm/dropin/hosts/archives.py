@@ -81,6 +81,10 @@ class Platform(NamedTuple):
     glibc: int | None
 
     @property
+    def libc(self) -> str:
+        return "musl" if self.glibc is None else "gnu"
+
+    @property
     def uv_name(self) -> str:
         if self.glibc is None:
             return f"{self.machine}-unknown-linux-musl"
@@ -107,20 +111,24 @@ class Archive(NamedTuple):
     Attributes:
         name: The name of its directory in the host's cache.
         title: What it is, for messages.
+        suffix: The end of its file's name in this machine's cache.
     """
 
     name: str
     title: str
     write: Callable[[Path], None]
+    suffix: str = ".tar.gz"
 
     def build(self) -> Path:
-        return ensure_cached(f"{self.name}.tar.gz", self.write)
+        return ensure_cached(self.name + self.suffix, self.write)
 
 
 def describe_python(version: str, platform: Platform) -> Archive:
     """Return the build of Python that uv would install on the host."""
-    name = f"python-{version}-{platform.machine}-{'musl' if platform.glibc is None else 'gnu'}"
-    return Archive(name, f"Python {version}", functools.partial(_download_python, version, platform))
+    name = f"python-{version}-{platform.machine}-{platform.libc}"
+    write = functools.partial(_download_python, version, platform)
+    # Under the default suffix, the cache may have a download that nothing has verified.
+    return Archive(name, f"Python {version}", write, suffix=".verified.tar.gz")
 
 
 def describe_worker(python: str, platform: Platform) -> list[Archive]:
@@ -181,12 +189,14 @@ def _name(prefix: str, key: object) -> str:
 
 
 def _download_python(version: str, platform: Platform, path: Path) -> None:
-    options = ("--only-downloads", "--all-platforms", "--all-arches", "--output-format=json")
-    wanted = ("cpython", "default", "linux", platform.machine, "musl" if platform.glibc is None else "gnu")
-    for one in json.loads(_run_uv(["python", "list", version, *options])):
-        if (one["implementation"], one["variant"], one["os"], one["arch"], one["libc"]) == wanted:
-            return download(one["url"], None, path)
-    raise HostError(f"it lacks Python {version}, and uv has no build for it", hint="install that version there")
+    """Have uv download and verify the host's build, and pack what it has installed."""
+    target = path.with_name("installed")
+    build = f"cpython-{version}-linux-{platform.machine}-{platform.libc}"
+    arguments = ["python", "install", build, f"--install-dir={target}", "--no-bin"]
+    _run_uv(arguments, purpose=f"download Python {version}", hint="install that version on the host")
+    (installation,) = target.glob(f"cpython-{version}.*")
+    with tarfile.open(path, "w:gz", compresslevel=3) as archive:
+        archive.add(installation, _TOP)
 
 
 def _pack_packages(names: Sequence[str], python: str, platform: Platform, path: Path) -> None:
@@ -222,11 +232,11 @@ def _list_files(distribution: importlib.metadata.Distribution) -> Iterator[tuple
             yield "bin/uv", path
 
 
-def _run_uv(arguments: Sequence[str]) -> str:
+def _run_uv(arguments: Sequence[str], *, purpose: str = "prepare the worker", hint: str | None = None) -> None:
     try:
-        return Indexes(Path.cwd()).run(arguments, purpose="prepare the worker")
+        Indexes(Path.cwd()).run(arguments, purpose=purpose)
     except ConfigurationError as exc:
-        raise HostError(str(exc)) from None
+        raise HostError(str(exc), hint=hint) from None
 
 
 def _pack(members: dict[str, Path], path: Path) -> None:

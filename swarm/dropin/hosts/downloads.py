@@ -44,7 +44,7 @@ def ensure_cached(name: str, write: Callable[[Path], object]) -> Path:
     return path
 
 
-def download(url: str, sha256: str | None, path: Path) -> None:
+def download(url: str, sha256: str, path: Path) -> None:
     """Save a file. It uses the login of an index on the same server, which hosts never see.
 
     Raises:
@@ -61,12 +61,11 @@ def download(url: str, sha256: str | None, path: Path) -> None:
     try:
         with opener.open(plain_url, timeout=_TIMEOUT_S) as response, path.open("w+b") as file:
             shutil.copyfileobj(response, file)
-            is_cut_off = bool(getattr(response, "length", 0))
             file.seek(0)
             digest = hashlib.file_digest(file, "sha256").hexdigest()
     except (OSError, ValueError) as exc:
         raise HostError(f"this machine cannot download {plain_url}: {getattr(exc, 'reason', exc)}") from None
-    if is_cut_off or sha256 not in (None, digest):
+    if digest != sha256:
         raise HostError(f"the download of {plain_url} is incomplete, or has another hash than expected")
 
 
