@@ -34,9 +34,11 @@ settings.load_profile("fixed")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Background jobs ignore SIGINT, and the subprocesses that tests interrupt would inherit that.
+# Background jobs ignore SIGINT, and nohup ignores SIGHUP. The subprocesses that tests signal would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # Frequent garbage collections are costly with thousands of tests and modules in memory.
 gc.set_threshold(20_000)
@@ -121,8 +123,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Apply the rules of ``tests/tiers.py`` before ``-m`` selects tests."""
-    parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    if is_long(item.nodeid, parameters):
+    variant = getattr(item, "callspec", None)
+    is_first_variant = variant is None or not any(variant.indices.values())
+    if is_long(item.nodeid, variant.params if variant else {}, is_first_variant=is_first_variant):
         item.add_marker("long")
     if item.get_closest_marker("long") and not may_have_tests(item.nodeid.partition("::")[0], long=True):
         raise pytest.UsageError(f"the long tier would not collect {item.nodeid}; see may_have_tests in tests/tiers.py")

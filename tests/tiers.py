@@ -15,10 +15,11 @@ _PROJECT: Final = Path(__file__).parents[1]
 #: The directory with the ``database`` fixture.
 _LEDGER_TESTS: Final = "tests/rendezvous"
 
-#: Tests that get the ``long`` marker. So does the PostgreSQL variant of each test that uses the ``database`` fixture.
+#: Tests that get the ``long`` marker.
 LONG: Final = (
     "tests/acceptance",
     "tests/openapi",
+    "tests/simulation",
     # Crawls with real processes.
     "tests/conformance/test_archives.py",
     "tests/conformance/test_crawl_cases.py",
@@ -26,10 +27,13 @@ LONG: Final = (
     "tests/conformance/test_generated_pagination.py",
     "tests/conformance/test_generated_verdicts.py",
     "tests/conformance/test_kinds.py",
+    "tests/conformance/test_merged_changes.py",
     "tests/conformance/test_pagination.py",
     "tests/conformance/test_rendering.py",
     "tests/conformance/test_repair.py",
+    "tests/conformance/test_row_links.py",
     "tests/conformance/test_siblings.py",
+    "tests/conformance/test_site_versions.py",
     "tests/conformance/test_steps.py",
     "tests/conformance/test_totals.py",
     "tests/conformance/test_verdicts.py",
@@ -37,6 +41,7 @@ LONG: Final = (
     "tests/rendezvous/schedules/test_deliveries.py",
     "tests/swarm/cli/results/test_archive_files.py",
     "tests/swarm/crawler/outputs/test_outputs.py",
+    "tests/upgrade/test_baseline.py",
     "tests/upgrade/test_commands.py",
     "tests/upgrade/test_format_1.py",
     "tests/upgrade/test_formats.py",
@@ -56,22 +61,71 @@ LONG: Final = (
     "tests/rendezvous/dashboard/test_pages.py",
     "tests/rendezvous/dashboard/test_schedules.py",
     "tests/rendezvous/dashboard/test_workers.py",
+    # Suites that start a parser, a server or a program for each case. NOT_LONG has their main cases.
+    "tests/conformance/test_auto.py",
+    "tests/conformance/test_items.py",
+    "tests/rendezvous/api/families/test_spot_checks.py",
+    "tests/rendezvous/test_call_screens.py",
+    "tests/swarm/crawler/by_example",
+    "tests/swarm/crawler/parsing/test_parser_process.py",
+    "tests/swarm/crawler/parsing/test_subprocess_startup.py",
+    "tests/swarm/functions/test_watch.py",
+    "tests/swarm/peer/test_kubo.py",
+    # Fuzzing.
+    "tests/ports/test_queues_alike.py",
+    "tests/rendezvous/api/test_parts.py::test_arbitrary_text_is_not_a_valid_challenge",
+    "tests/rendezvous/api/test_parts.py::test_fast_scan_agrees_with_check_storable",
+    "tests/rendezvous/api/worker/test_ipfs_rpc.py::test_fuzzed_multipart_body_never_causes_server_error",
+    "tests/swarm/content/serialization/test_decoder.py::test_damaged_records_raise_only_malformed_input",
+    "tests/swarm/dropin/test_results.py::test_damaged_results_raise_only_malformed_input",
+    "tests/swarm/peer/test_fuzz.py",
+    "tests/swarm/storage/test_blocks.py::test_kill_at_each_step_of_writing_and_compaction_loses_nothing",
+    "tests/swarm/worker/leasing/test_leasing_machine.py",
+    # Large inputs.
+    "tests/rendezvous/api/test_load.py",
+    "tests/rendezvous/api/worker/test_ipfs_rpc.py::test_maximum_size_upload_uses_little_memory",
+    "tests/rendezvous/ledger/crawler/test_crawl.py::test_a_calendar_ends_although_every_page_differs",
+    "tests/rendezvous/ledger/crawler/test_crawl.py::test_filter_combinations_are_bounded",
+    "tests/rendezvous/ledger/db/test_plans.py::test_no_statement_of_a_crawl_scans_a_table_that_grows",
+    "tests/swarm/api/test_memory.py",
+    "tests/swarm/cli/results/test_results_tables.py::test_many_rows_for_one_url_are_rejected_quickly",
+    "tests/swarm/content/serialization/test_decoder.py::test_keys_with_colliding_hashes_are_rejected",
+    "tests/swarm/crawler/inputs/test_list_formats.py::test_a_small_workbook_cannot_expand_without_limit",
+    "tests/swarm/crawler/reports/test_builder.py::test_memory_does_not_grow_with_the_job",
+    "tests/swarm/dropin/files/test_returned.py::test_a_million_files_are_refused",
+    "tests/swarm/web/test_fetcher.py::test_a_gzip_bomb_is_stopped_while_it_inflates",
+    # Failures of databases and outputs.
+    "tests/rendezvous/api/test_money_reports.py",
+    "tests/rendezvous/ledger/cluster/test_cluster.py::test_committed_work_survives_database_crash",
+    "tests/rendezvous/ledger/db/test_silence.py",
+    "tests/rendezvous/ledger/db/test_standby.py",
+    "tests/swarm/crawler/outputs/test_incomplete.py",
     # Other tests that need several seconds of CPU time.
+    "tests/project/test_boundaries.py::test_imports_across_the_crawler_boundary_break_a_contract",
     "tests/project/test_in_venv.py::test_every_script_prints_its_help",
+    "tests/project/test_in_venv.py::test_restarted_script_runs",
+    "tests/rendezvous/api/operator/test_trust.py::test_later_tasks_and_replays_keep_the_restriction",
     "tests/rendezvous/chain/test_edges.py",
     "tests/rendezvous/chain/test_gas.py",
     "tests/rendezvous/chain/test_simulation.py",
+    "tests/rendezvous/crawler/test_preview.py",
+    "tests/rendezvous/dashboard/test_start.py::test_examples_become_selectors",
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table",
     "tests/rendezvous/ledger/tasks/test_transition_table.py::test_random_operations_follow_the_transition_table_on_postgresql",
-    "tests/simulation/test_faults.py",
-    "tests/simulation/test_scenarios.py",
-    "tests/simulation/test_long_calls.py::test_call_runs_again_only_after_it_has_moved",
-    "tests/simulation/test_shares.py",
+    "tests/rendezvous/recovery/test_backup.py::test_restore_works_from_read_only_disk",
+    "tests/rendezvous/test_unpaid_root.py",
     "tests/swarm/crawler/extract/test_browser_selectors.py::test_generated_selectors_match_as_in_chromium",
-    "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
+    "tests/swarm/dropin/test_state.py::test_options_of_libraries_are_sent_once_and_a_disk_cache_stays_here",
+    "tests/swarm/peer/patches/test_host.py::test_frozen_peer_is_disconnected",
+    "tests/swarm/peer/patches/test_host.py::test_libp2p_logs_propagate_instead_of_going_to_stderr",
+    "tests/swarm/process/test_logs.py::test_existing_logging_configuration_is_preserved",
+    "tests/swarm/process/test_logs.py::test_later_structlog_configuration_replaces_fallback",
+    "tests/swarm/worker/test_extension.py::test_a_later_package_extends_the_requesters_environment",
+    "tests/upgrade/test_moved.py::test_every_old_module_imports_from_its_old_package",
+    "tests/upgrade/test_stored_code.py",
 )
 
-#: Exceptions to those rules.
+#: Exceptions to that list.
 NOT_LONG: Final = (
     # The paid flow on Hardhat and Kubo.
     "tests/acceptance/test_demo.py::test_demo_prints_summary_and_cleans_up",
@@ -80,7 +134,7 @@ NOT_LONG: Final = (
     # Pools and child processes.
     "tests/acceptance/test_child_processes.py",
     "tests/acceptance/test_pool.py",
-    # A short end-to-end test of each main feature.
+    # A short end-to-end test of each main feature, and of each one in the README.
     "tests/acceptance/test_away.py::test_killed_worker_resubmits_results_accepted_after_backup",
     "tests/acceptance/test_closing.py",
     "tests/acceptance/test_crawl.py::test_another_machine_joins_with_printed_command",
@@ -90,6 +144,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_drop_ins.py::test_calls_see_the_program_as_after_a_fork",
     "tests/acceptance/test_files.py::test_a_pipeline_gives_the_same_files",
     "tests/acceptance/test_first_steps.py",
+    "tests/acceptance/test_hosts.py::test_calls_run_in_place_and_repeat_only_if_their_input_has_changed",
     "tests/acceptance/test_ipfs.py::test_no_result_is_lost_during_kubo_outage",
     "tests/acceptance/test_kills.py::test_tasks_complete_once_when_workers_are_killed",
     "tests/acceptance/test_local_sharing.py::test_job_continues_when_another_program_ends[a-9]",
@@ -99,27 +154,80 @@ NOT_LONG: Final = (
     "tests/acceptance/test_own_lane.py::test_processes_are_those_of_the_standard_pools[fork]",
     "tests/acceptance/test_placement.py::test_the_root_may_stop_before_or_during_a_run",
     "tests/acceptance/test_resuming.py::test_an_input_that_the_program_has_overwritten_has_changed",
+    "tests/acceptance/test_runspider.py::test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret",
     "tests/acceptance/test_schedules.py",
     "tests/acceptance/test_scraping.py",
     "tests/acceptance/test_start_up.py",
-    # PostgreSQL's dialect, locks and query plans.
-    "tests/rendezvous/ledger/cluster",
-    "tests/rendezvous/ledger/db",
+    "tests/conformance/test_rendering.py::test_identical_shells_give_different_rows_and_stored_pages_need_no_browser",
+    "tests/conformance/test_rendering.py::test_purpose_applies_to_what_scripts_load",
+    "tests/rendezvous/dashboard/test_pages.py::test_overview_updates_without_reload",
+    # The main cases of long suites.
+    "tests/conformance/test_auto.py::test_products_pass_spot_checks_and_stored_pages_can_be_read_as_tables",
+    "tests/conformance/test_items.py::test_every_output_has_each_item_once",
+    "tests/rendezvous/api/families/test_spot_checks.py::test_fabricated_row_is_rejected_and_task_is_reassigned",
+    "tests/rendezvous/api/families/test_spot_checks.py::test_third_worker_breaks_tie",
+    "tests/rendezvous/test_call_screens.py::test_worker_can_be_revoked_by_name",
+    "tests/simulation/test_simulation.py::test_every_task_finishes_exactly_once",
+    "tests/swarm/crawler/by_example/test_examples.py::test_a_resumed_crawl_keeps_its_selectors",
+    "tests/swarm/crawler/by_example/test_kinds.py::test_every_product_and_no_other_page_gives_a_row",
+    "tests/swarm/crawler/parsing/test_parser_process.py::test_one_process_serves_many_pages",
+    "tests/swarm/crawler/parsing/test_parser_process.py::test_slow_page_times_out",
+    "tests/swarm/functions/test_watch.py::test_memory_limit_fails_only_the_largest_call",
+    "tests/swarm/peer/test_kubo.py::test_kubo_fetches_result_directly_from_worker",
+    "tests/swarm/peer/test_kubo.py::test_peers_discover_each_other_through_kubo",
 )
 
+#: Parametrised tests whose variants are exhaustive or slow. Only the first variant of each is in the default tier.
+SAMPLED: Final = (
+    "tests/ports/test_kubo_cids.py",
+    "tests/project/test_in_venv.py",
+    "tests/rendezvous/api/dispatch/test_call_checks.py",
+    "tests/rendezvous/api/requester/test_allowance_routes.py",
+    "tests/rendezvous/crawler/quality/test_baselines.py",
+    "tests/rendezvous/ledger/cluster",
+    "tests/rendezvous/ledger/tasks/test_host_queues.py::test_claim_cost_is_independent_of_backlog_size",
+    "tests/rendezvous/policy/crawler/test_fields.py::test_broken_selector_is_detected_within_100_pages",
+    "tests/rendezvous/policy/crawler/test_fields.py::test_unchanged_sites_raise_no_warning",
+    "tests/swarm/cli/results/test_results_tables.py::test_full_disk_on_stdout_is_one_line_error",
+    "tests/swarm/code/test_dependencies.py",
+    "tests/swarm/code/test_packing.py::test_ignored_files_are_those_that_git_ignores",
+    "tests/swarm/code/test_platforms.py",
+    "tests/swarm/crawler/access/test_login.py::test_generated_logins_never_pass_for_what_they_are_not",
+    "tests/swarm/crawler/by_example",
+    "tests/swarm/crawler/extract/test_main_content.py::test_only_navigation_and_unreachable_elements_are_removed",
+    "tests/swarm/dropin/files/test_no_loss.py",
+    "tests/swarm/dropin/hosts/test_host_supplies.py",
+    "tests/swarm/dropin/resuming/test_witness.py",
+    "tests/swarm/dropin/test_commands.py",
+    "tests/swarm/dropin/test_gaps.py",
+    "tests/swarm/dropin/test_launch.py",
+    "tests/swarm/dropin/test_other_pools.py",
+    "tests/swarm/formatting/test_terminal.py",
+    "tests/swarm/formatting/test_uncaught.py",
+    "tests/swarm/functions/test_children.py::test_unusable_module_is_an_error",
+    "tests/swarm/protocol/test_nesting.py",
+    "tests/swarm/web/test_inflate.py",
+    "tests/swarm/worker/test_dishonest_root.py",
+)
 
-def is_long(test_id: str, parameters: Mapping[str, object]) -> bool:
+#: Tests of PostgreSQL's dialect and locks. Elsewhere, that variant of the ``database`` fixture is long.
+ON_POSTGRESQL: Final = ("tests/rendezvous/ledger/cluster", "tests/rendezvous/ledger/db")
+
+
+def is_long(test_id: str, parameters: Mapping[str, object], *, is_first_variant: bool = True) -> bool:
     """Return whether the rules put a test in the long tier."""
-    if _is_listed(test_id, NOT_LONG):
-        return False
-    return _is_listed(test_id, LONG) or parameters.get("database") == "postgresql"
+    if not is_first_variant and _is_listed(test_id, SAMPLED):
+        return True
+    if parameters.get("database") == "postgresql" and not _is_listed(test_id, ON_POSTGRESQL):
+        return True
+    return _is_listed(test_id, LONG) and not _is_listed(test_id, NOT_LONG)
 
 
 @functools.cache
 def may_have_tests(file: str, *, long: bool) -> bool:
     """Return whether a tier must collect a file. Each process of pytest-xdist would otherwise import all of them."""
     if long:
-        return _has_listed(file, (*LONG, _LEDGER_TESTS)) or "mark.long" in (_PROJECT / file).read_text()
+        return _has_listed(file, (*LONG, *SAMPLED, _LEDGER_TESTS)) or "mark.long" in (_PROJECT / file).read_text()
     return _has_listed(file, NOT_LONG) or not _is_listed(file, LONG)
 
 
@@ -128,4 +236,6 @@ def _has_listed(file: str, entries: tuple[str, ...]) -> bool:
 
 
 def _is_listed(test_id: str, entries: tuple[str, ...]) -> bool:
+    if not test_id.startswith(entries):  # this is much faster than the loop
+        return False
     return any(test_id.startswith(entry) and test_id[len(entry) :][:1] in ("", "/", ":", "[") for entry in entries)

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import LONG, NOT_LONG, is_long, may_have_tests
+from tests.tiers import LONG, NOT_LONG, ON_POSTGRESQL, SAMPLED, is_long, may_have_tests
 
 ROOT = Path(__file__).parents[2]
 
 
 def test_every_listed_test_exists() -> None:
     """A renamed test would otherwise change its tier unnoticed."""
-    for entry in (*LONG, *NOT_LONG):
+    for entry in (*LONG, *NOT_LONG, *SAMPLED, *ON_POSTGRESQL):
         path, _, test = entry.partition("::")
         assert (ROOT / path).exists(), entry
         assert not test or f"def {test.partition('[')[0]}(" in (ROOT / path).read_text(), entry
@@ -34,10 +34,18 @@ def test_tier_follows_the_rules(test_id: str, parameters: dict[str, str], expect
     assert is_long(test_id, parameters) is expected
 
 
+def test_only_the_later_variants_of_a_sampled_test_are_long() -> None:
+    sampled = "tests/swarm/web/test_inflate.py::test_new[gzip]"
+    assert not is_long(sampled, {}, is_first_variant=True)
+    assert is_long(sampled, {}, is_first_variant=False)
+    assert not is_long("tests/swarm/test_model.py::test_new[b]", {}, is_first_variant=False)
+
+
 @pytest.mark.parametrize(
     ("file", "expected"),
     [
-        ("tests/acceptance/test_hosts.py", (False, True)),
+        ("tests/acceptance/test_recipes.py", (False, True)),
+        ("tests/swarm/web/test_inflate.py", (True, True)),
         ("tests/acceptance/test_demo.py", (True, True)),
         ("tests/project/test_in_venv.py", (True, True)),
         ("tests/rendezvous/ledger/tasks/test_tasks.py", (True, True)),

@@ -112,13 +112,11 @@ def test_the_list_of_removed_internals_is_accurate_and_does_not_grow() -> None:
     assert documented <= find_broken_in_first_release().keys(), f"remove restored names from {REMOVED_INTERNALS}"
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_released_python_names_keep_working(release: str) -> None:
-    if release == FIRST_RELEASE:
-        documented = read_documented_removals()
-        broken = {name: reason for name, reason in find_broken_in_first_release().items() if name not in documented}
-    else:
-        broken = find_broken_names(read_snapshot(release, "python"))
+def test_released_python_names_keep_working() -> None:
+    documented = read_documented_removals()
+    broken = {name: reason for name, reason in find_broken_in_first_release().items() if name not in documented}
+    later = {entry for release in RELEASES if release != FIRST_RELEASE for entry in read_snapshot(release, "python")}
+    broken |= find_broken_names(sorted(later))
     if broken:
         pytest.fail("\n".join([*(f"{name}: {reason}" for name, reason in broken.items()), HOW_TO_FIX]), pytrace=False)
 

@@ -21,13 +21,13 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.registry import GROUP, list_plugin_kinds, load_executors
 
 
-@pytest.mark.parametrize(("old", "new"), MOVED.items())
-def test_old_module_path_imports_its_successor(old: str, new: str) -> None:
-    module = import_module(old)
-    assert module is import_module(new)
-    assert module.__name__ == new
-    assert module.__spec__ is not None
-    assert module.__spec__.name == new
+def test_old_module_path_imports_its_successor() -> None:
+    for old, new in MOVED.items():
+        module = import_module(old)
+        assert module is import_module(new), old
+        assert module.__name__ == new
+        assert module.__spec__ is not None, old
+        assert module.__spec__.name == new
 
 
 def test_a_renamed_name_is_its_successor() -> None:

@@ -22,7 +22,7 @@ from tests.upgrade.test_functions import (
 pytestmark = pytest.mark.xdist_group("recorded-code")
 
 
-@pytest.fixture(scope="module", params=["0.3.0", pytest.param("0.4.0", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["0.3.0", "0.4.0"])
 def version(request):
     return request.param
 

@@ -1,3 +1,5 @@
+"""Results of the drop-ins. Tests import the slowest libraries themselves, because every process collects this file."""
+
 import datetime as dt
 import io
 import subprocess
@@ -10,14 +12,7 @@ import pyarrow as pa
 import pydantic
 import pytest
 from dateutil import tz
-from scipy import integrate, optimize, sparse, stats
-from sklearn.calibration import CalibratedClassifierCV
-from sklearn.decomposition import PCA
-from sklearn.impute import SimpleImputer
-from sklearn.linear_model import LogisticRegression, Ridge
-from sklearn.pipeline import make_pipeline
-from sklearn.preprocessing import OneHotEncoder, StandardScaler
-from sklearn.svm import SVC
+from scipy import sparse
 
 from swarm.dropin.encoding.results import pack_result
 from swarm.errors import MalformedInput, UnsupportedValue
@@ -108,6 +103,8 @@ def test_long_chain_of_objects_arrives():
 
 
 def test_scipy_results_arrive_unchanged():
+    from scipy import integrate, optimize, stats
+
     test = stats.ttest_ind(X[:, 0], X[:, 1])
     solution = integrate.solve_ivp(lambda _, y: -y, (0, 1), [1.0], dense_output=True)
     minimum = optimize.minimize(optimize.rosen, [0, 0], method="L-BFGS-B")
@@ -118,6 +115,13 @@ def test_scipy_results_arrive_unchanged():
 
 
 def test_fitted_estimators_predict_the_same():
+    from sklearn.calibration import CalibratedClassifierCV
+    from sklearn.decomposition import PCA
+    from sklearn.impute import SimpleImputer
+    from sklearn.linear_model import LogisticRegression, Ridge
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OneHotEncoder, StandardScaler
+
     classifier = CalibratedClassifierCV(LogisticRegression(), cv=2)
     for steps in [(OneHotEncoder(), Ridge()), (SimpleImputer(), StandardScaler(), PCA(2), classifier)]:
         model = make_pipeline(*steps).fit(X, Y)
@@ -131,8 +135,6 @@ def test_fitted_estimators_predict_the_same():
         (Restored(), "Restored .it has __setstate__"),
         (pack, "type function"),
         (Node, "type type"),
-        (SVC(), "SVC"),
-        (make_pipeline(Ridge(), memory="cache"), "cache directory"),
         (defaultdict(Node, a=1), "defaultdict"),
         (pd.DataFrame([Node()]), "Node"),
         (pd.CategoricalDtype(), "incomplete"),
@@ -144,6 +146,19 @@ def test_fitted_estimators_predict_the_same():
     ],
 )
 def test_unsupported_result_is_named(value, problem):
+    check_unsupported(value, problem)
+
+
+def test_unsupported_estimator_is_named():
+    from sklearn.linear_model import Ridge
+    from sklearn.pipeline import make_pipeline
+    from sklearn.svm import SVC
+
+    check_unsupported(SVC(), "SVC")
+    check_unsupported(make_pipeline(Ridge(), memory="cache"), "cache directory")
+
+
+def check_unsupported(value, problem):
     with pytest.raises(UnsupportedValue, match=rf"result\[1\]\['a'\]\.part.*{problem}.*--trust-results"):
         pack([0, {"a": Node(part=value)}])
     assert type(unpack(pack(value, may_pickle=True), may_pickle=True)) is type(value)
@@ -164,6 +179,8 @@ def test_worker_cannot_choose_other_classes(action):
 
 
 def test_worker_cannot_set_special_attributes():
+    from scipy import optimize
+
     for value in (Node(a=1), optimize.OptimizeResult(a=1)):
         packed = pack(value)
         packed["$objects"][-2][-2] = "__array_interface__"
