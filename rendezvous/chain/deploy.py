@@ -16,6 +16,7 @@ import attrs
 from rendezvous.chain import escrow
 from rendezvous.chain.contract import GAS_MARGIN_PERCENT, GAS_RESERVE
 from rendezvous.chain.fees import first_fees
+from rendezvous.chain.hardhat import add_reset_hint
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.directory import ContractFile
 from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
@@ -63,6 +64,10 @@ class Deployment(ContractFile, frozen=True, kw_only=True):
     gas_used: int
     cost_wei: Wei
 
+    def to_file(self) -> ContractFile:
+        """Return the fields that the data directory keeps."""
+        return ContractFile(**{name: getattr(self, name) for name in ContractFile.__struct_fields__})
+
 
 @attrs.frozen(kw_only=True)
 class ContractInfo:
@@ -98,10 +103,13 @@ def open_chain(url: str, *, chain_id: int | None) -> Web3:
         ConfigurationError: The node is on a different chain.
     """
     from web3 import HTTPProvider, Web3
+    from web3.middleware import ExtraDataToPOAMiddleware
 
     # No retries: the node may have accepted a request even though its response was lost.
     provider = HTTPProvider(url, request_kwargs={"timeout": TIMEOUT_S}, exception_retry_configuration=None)
     chain = Web3(provider)
+    # Proof-of-authority chains put a signature in a block's extraData, which web3 would reject as too long.
+    chain.middleware_onion.inject(ExtraDataToPOAMiddleware, layer=0)
     with _translate_errors(chain):
         actual_id = chain.eth.chain_id
     if chain_id is not None and actual_id != chain_id:
@@ -239,7 +247,7 @@ def inspect_contract(chain: Web3, contract: Address, payer: Address) -> Contract
         if not code:
             raise ConfigurationError(
                 f"there is no contract at {contract} on chain {chain.eth.chain_id} ({_node_url(chain)})",
-                hint="check --contract and --rpc",
+                hint=add_reset_hint("check --contract and --rpc", chain.eth.chain_id),
             )
         digest = hashlib.sha256(escrow.mask_immutables(code)).hexdigest()
         is_ours = digest == escrow.runtime_sha256()

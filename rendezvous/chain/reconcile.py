@@ -24,6 +24,7 @@ from rendezvous.chain.audit import Auditor, AuditReport
 from rendezvous.chain.channels import ChannelFollower
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
+from rendezvous.chain.hardhat import HARDHAT_CHAIN_ID, add_reset_hint
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, SenderLost
 from rendezvous.chain.polling import Intervals, Poller
@@ -63,7 +64,7 @@ FUNDING_CHECK_INTERVAL_S: Final = 30.0
 #: One failed query does not prove pruning, because a provider may route it to a lagging node.
 STATE_CHECK_ATTEMPTS: Final = 3
 #: Conventional network names, by chain ID.
-_NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", 31337: "hardhat"}
+_NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", HARDHAT_CHAIN_ID: "hardhat"}
 
 
 @attrs.frozen(kw_only=True)
@@ -425,7 +426,7 @@ async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSe
         elif code == "0x":
             raise ConfigurationError(
                 f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
-                hint="deploy one, or check --contract and --rpc",
+                hint=add_reset_hint("deploy one, or check --contract and --rpc", chain_id),
             )
         await ledger.call(RequireLimits())
         reconciler = Reconciler(ledger, rpc, signer, settings, chain_id=chain_id)

@@ -10,6 +10,7 @@ import attrs
 
 from rendezvous.chain import escrow
 from rendezvous.chain.contract import MAX_GAS, PayerOnChain
+from rendezvous.chain.hardhat import add_reset_hint
 from rendezvous.chain.rpc import Call, check_results
 from rendezvous.money.ops import Backlog, Sender, Transaction, TxState
 from swarm.errors import RpcError
@@ -159,7 +160,7 @@ class ChainView:
             )
         else:
             return None
-        return AlertCondition(ChainAlertCode.CHAIN_LOST, message, hint, urgent=True)
+        return AlertCondition(ChainAlertCode.CHAIN_LOST, message, add_reset_hint(hint, sender.chain_id), urgent=True)
 
 
 async def fetch_view(

@@ -1,7 +1,7 @@
 """The ``contract`` commands, which deploy and inspect the escrow contract.
 
-``deploy`` is the only command that signs a transaction itself. It rejects a key that a root already uses, because their
-nonces would conflict.
+Only ``deploy`` and ``reset`` sign a transaction themselves. They never use a key that a root already uses, because
+their nonces would conflict.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import click
 import msgspec
 import orjson
 
+from rendezvous.chain.hardhat import add_reset_hint
 from rendezvous.commands.base import (
     confirm,
     contract_of,
@@ -30,6 +31,7 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import show_wei
+from swarm.formatting.shell import quote
 
 if TYPE_CHECKING:
     from rendezvous.chain.deploy import DeployPlan
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
 GWEI: Final = 10**9
 #: Labels for fields whose names would be ambiguous without the unit suffix.
 LABELS: Final = {"contract_wei": "held"}
+_DEFAULT_EXIT_DELAY: Final = "1d"
 
 
 @click.group(cls=Group)
@@ -58,7 +61,7 @@ def contract() -> None:
 @click.option(
     "--exit-delay",
     metavar="TIME",
-    default="1d",
+    default=_DEFAULT_EXIT_DELAY,
     show_default=True,
     help="Time that workers have to redeem vouchers when a channel is closing. Cannot be changed later.",
 )
@@ -79,12 +82,13 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
     if saved is not None:
         raise ConfigurationError(
             f"contract {saved.contract} on chain {saved.chain_id} was already deployed from this data directory",
-            hint=f"it may still hold funds; to deploy another, move {directory.contract_file} elsewhere",
+            hint=add_reset_hint(
+                f"it may still hold funds; to deploy another, move {directory.contract_file} elsewhere", saved.chain_id
+            ),
         )
 
     from rendezvous.chain import deploy as chains
     from rendezvous.chain.keys import open_signer
-    from rendezvous.directory import ContractFile
 
     payer = payer_of(settings)
     _check_key_unused(settings, payer)
@@ -93,12 +97,14 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
     plan = chains.plan_deployment(chain, payer, exit_delay_s=int(exit_delay_s), max_fee_wei=max_fee_wei)
     _confirm(plan, yes=yes)
     deployment = chains.deploy(chain, open_signer(keystore, settings.passphrase_file), plan)
-    record = ContractFile(**{name: getattr(deployment, name) for name in ContractFile.__struct_fields__})
     try:
-        directory.save_contract(record)
+        directory.save_contract(deployment.to_file())
     finally:  # print the address even if it cannot be saved
         _print_fields(msgspec.structs.asdict(deployment), as_json=as_json)
-    print_text(f"saved in {directory.contract_file}; swarm-root run --rpc URL will use this contract", err=True)
+    command = "swarm-root run --rpc URL"
+    if settings.chain_key is not None:
+        command += f" --chain-key {quote(str(settings.chain_key))}"
+    print_text(f"saved in {directory.contract_file}; {command} will use this contract", err=True)
 
 
 def _confirm(plan: DeployPlan, *, yes: bool) -> None:
@@ -117,7 +123,10 @@ def _check_key_unused(settings: RootSettings, payer: str) -> None:
     if sender is not None:
         raise ConfigurationError(
             f"the root already uses the key of {payer} for {sender.contract} on chain {sender.chain_id}",
-            hint="deploying with it would stop the root's payments; choose another keystore with --chain-key",
+            hint=add_reset_hint(
+                "deploying with it would stop the root's payments; choose another keystore with --chain-key",
+                sender.chain_id,
+            ),
         )
 
 
@@ -155,6 +164,34 @@ def show(settings: RootSettings, chain_id: int | None, as_json: bool) -> None:
             f"the code at {address} does not match this program's contract",
             hint="do not send it ether; deploy a new contract",
         )
+
+
+@contract.command(examples=[("after Hardhat has restarted", "swarm-root contract reset --rpc http://127.0.0.1:8545")])
+@options("data", "chain_key", "passphrase_file", "rpc", "ledger")
+def reset(settings: RootSettings) -> None:
+    """Start again on a restarted Hardhat node.
+
+    Creates a wallet with test ether, and deploys a new contract. Jobs, results, API keys and the previous wallet are
+    kept. Stop the root first. A root that has used any other chain cannot be reset.
+    """
+    from rendezvous.commands.contract_reset import reset_contract
+    from rendezvous.directory import open_directory
+
+    saved = find_data_directory(settings).contract()
+    exit_delay_s = saved.exit_delay_s if saved else int(duration_of(_DEFAULT_EXIT_DELAY, "--exit-delay"))
+    with open_directory(settings.data) as directory:
+        result = reset_contract(
+            settings, directory, exit_delay_s=exit_delay_s, max_fee_wei=int(settings.max_fee * GWEI)
+        )
+    print_fields(
+        {
+            "contract": result.deployment.contract,
+            "payer": result.deployment.payer,
+            "open rewards": f"{result.open_rewards:,}, which the new wallet takes over",
+            "previous files": str(result.previous),
+        }
+    )
+    print_text("start the root without --contract or --chain-key, and restart its workers", err=True)
 
 
 def _print_fields(fields: dict[str, Any], *, as_json: bool) -> None:

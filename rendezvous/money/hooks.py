@@ -39,6 +39,7 @@ from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery import events, report
 from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.rows import list_missing, load_payment
+from rendezvous.money.reset import MoveOpenRewards, move_open_rewards
 from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, RefusalCode, Status, TaskId, Wei
 from swarm.wire.workers import AWAITING_FUNDING
 
@@ -52,6 +53,7 @@ OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     AddIntent: journal.add_intent,
     RetryParked: journal.retry_parked,
     ResumeSender: journal.resume_sender,
+    MoveOpenRewards: move_open_rewards,
     WriteJournal: journal.record,
     SaveAudit: journal.save_audit,
     AdoptVoucher: lambda tx, op: Channels(tx, op.payer).adopt(op),

@@ -142,6 +142,11 @@ class MoneyReader:
         row = self._database.row(SENDER_BY_ADDRESS, address=address)
         return None if row is None else sender_of(row)
 
+    def list_senders(self) -> list[Sender]:
+        """Return the sender row of every key that this ledger has used."""
+        rows = self._database.rows("SELECT address FROM senders")
+        return [sender for row in rows if (sender := self.sender(row.address)) is not None]
+
     def backlog(self, sender: Address, *, now: float) -> Backlog | None:
         """Return a sender's outstanding work at ledger time ``now``, or None if the sender is unknown.
 

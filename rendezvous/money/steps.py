@@ -24,11 +24,12 @@ _INTENTS: Final = f"""
 """  # noqa: S608 -- only constants are interpolated
 _VOUCHERS: Final = """
     SELECT voucher.payer, voucher.payee, voucher.n, own.reward_wei, voucher.at, cumulative_wei, covered, paid FROM (
-        SELECT payee, n, reward_wei FROM vouchers WHERE task = :task
-        UNION ALL SELECT payee, voucher, reward_wei FROM recovered_payments WHERE task = :task AND voucher IS NOT NULL
+        SELECT payer, payee, n, reward_wei FROM vouchers WHERE task = :task
+        UNION ALL
+        SELECT NULL, payee, voucher, reward_wei FROM recovered_payments WHERE task = :task AND voucher IS NOT NULL
     ) AS own CROSS JOIN channels CROSS JOIN vouchers AS voucher
     WHERE channels.payee = own.payee AND voucher.payer = channels.payer AND voucher.payee = own.payee
-        AND voucher.n = own.n
+        AND voucher.n = own.n AND (own.payer IS NULL OR own.payer = voucher.payer)
     ORDER BY voucher.at
 """
 _CHANNEL_INTENTS: Final = f"""

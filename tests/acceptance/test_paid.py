@@ -275,20 +275,22 @@ def test_second_root_cannot_share_data_directory_or_payer_key(scene: Scene, paid
     assert alerts(root) == set()
 
 
-def test_chain_state_loss_raises_alert_and_stops_payments(scene: Scene, tmp_path: Path) -> None:
+def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: Path) -> None:
     port = free_port()
     with running_hardhat(port) as node, paying_on(node, tmp_path) as paid:
         root = scene.root(*paid.options)
-        scene.worker(root, "--p2p", "off", name="alice")
+        alice = scene.worker(root, "--p2p", "off", name="alice")
         task = pay_one(root)
         assert paid.state(task) is TaskState.PAID
+        (funded,) = root.api.submit([noop(more={"reward_wei": str(REWARD), "requires": {"labels": ["late"]}})])["tasks"]
+        until(lambda: root.api.task(funded["id"]).get("on_chain"), "the waiting task to be funded")
     with running_hardhat(port):
         paid.ask("hardhat_setBalance", paid.chain.signer.address, hex(10**21))
         paid.ask("hardhat_mine", hex(50))
         until(lambda: "chain_lost" in alerts(root), "the chain_lost alert", guard=[root.process])
         (alert,) = [entry for entry in root.process.events("chain_alert") if entry["code"] == "chain_lost"]
         assert "nothing is signed or sent" in alert["message"]
-        assert "restore the node's data" in alert["hint"] or "the node lost its state" in alert["hint"]
+        assert "swarm-root contract reset" in alert["hint"]
 
         (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
         view = until(
@@ -298,3 +300,17 @@ def test_chain_state_loss_raises_alert_and_stops_payments(scene: Scene, tmp_path
         )
         assert (view.get("on_chain"), view.get("paid")) == (None, None)
         assert nonce(paid) == 0
+
+        options = ("--rpc", paid.url, "--passphrase-file", str(tmp_path / "passphrase"))
+        reset = ("contract", "reset", *options, "--data", str(root.data), "--chain-key", str(tmp_path / "payer.json"))
+        assert "is used by another process" in run("swarm-root", *reset).stderr
+        root.process.stop()
+        result = run("swarm-root", *reset)
+        assert result.returncode == 0, result.stderr
+        root.options = (*options, "--p2p", "off")
+        root.start()
+        pay_one(root)
+        bob = scene.worker(root, "--p2p", "off", "--label", "late", name="bob")
+        until(lambda: settled(root, [later["id"], funded["id"]]), "the open rewards to be paid", guard=[root.process])
+        assert [paid.ether(worker.address) for worker in (alice, bob)] == [2 * REWARD, REWARD]
+        assert root.api.call("GET", f"/v1/content/{root.api.task(task)['result']}").status == 200

@@ -17,7 +17,8 @@ from eth_account import Account
 from rendezvous.chain.deploy import open_chain
 from rendezvous.chain.escrow import deploy_data
 from rendezvous.cli import run
-from rendezvous.directory import find_directory
+from rendezvous.commands.base import apply
+from rendezvous.directory import ContractFile, find_directory
 from rendezvous.money.ops import ClaimSender
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
@@ -25,6 +26,7 @@ from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind
 from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 from tests.rendezvous.ledger_harness import World
+from tests.sites import ReceivedRequest, open_site, reply
 
 Run = Callable[..., int]
 
@@ -41,6 +43,10 @@ class Operator:
     def deploy(self, *args: str) -> int:
         options = ("--rpc", self.url, "--data", str(self.data), "--passphrase-file", str(self.passphrase_file))
         return run(["contract", "deploy", *options, *args])
+
+    def reset(self) -> int:
+        options = ("--rpc", self.url, "--data", str(self.data), "--passphrase-file", str(self.passphrase_file))
+        return run(["contract", "reset", *options])
 
     def show(self, *args: str) -> int:
         return run(["contract", "show", "--rpc", self.url, "--data", str(self.data), *args])
@@ -189,3 +195,54 @@ def test_rpc_url_is_advertised_only_if_not_secret(
     rpc: str, host: str, public: str | None, advertised: str | None
 ) -> None:
     assert RootSettings(rpc=rpc, bind=Bind(host=host, port=1), public_rpc=public).advertised_rpc == advertised
+
+
+def test_reset_needs_a_lost_contract_and_keeps_the_previous_wallet(
+    operator: Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
+    wallet = (operator.data / "wallet.json").read_bytes()
+    snapshot = rpc_call(operator.url, "evm_snapshot")
+    assert operator.deploy("--yes") == 0
+    assert operator.reset() == 2
+    assert "is still on this chain" in capsys.readouterr().err
+
+    rpc_call(operator.url, "evm_revert", snapshot)
+    assert operator.deploy("--yes") == 2
+    assert "swarm-root contract reset" in capsys.readouterr().err
+    assert operator.reset() == 0
+    assert operator.show() == 0
+    assert [file.read_bytes() for file in operator.data.glob("before-reset-*/wallet.json")] == [wallet]
+
+
+@pytest.mark.parametrize("is_in_ledger", [False, True])
+def test_root_of_a_real_chain_is_not_reset(
+    operator: Operator, is_in_ledger: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    directory = find_directory(operator.data)
+    wallet = directory.wallet.read_bytes()
+    real: Any = {"chain_id": 1, "contract": "0x" + "1" * 40}
+    if is_in_ledger:
+        claim = ClaimSender(
+            address=operator.address, holder="root", nonce=0, anchor_number=0, anchor_hash="", balance_wei=0, **real
+        )
+        apply(RootSettings(data=operator.data), claim)
+    else:
+        directory.save_contract(ContractFile(block=1, payer=operator.address, exit_delay_s=60, transaction="", **real))
+    assert operator.deploy("--yes") == 2
+    assert "contract reset" not in capsys.readouterr().err
+    assert operator.reset() == 2
+    assert "may hold real funds" in capsys.readouterr().err
+    assert directory.wallet.read_bytes() == wallet
+
+
+def test_contract_is_deployed_on_a_proof_of_authority_chain(operator: Operator) -> None:
+    def forward(request: ReceivedRequest) -> bytes:
+        response = node.post(operator.url, json=json.loads(request.body)).json()
+        if isinstance(block := response.get("result"), dict) and "extraData" in block:
+            block["extraData"] = "0x" + "00" * 97
+        return reply(json.dumps(response).encode(), 200, {"Connection": "close"})
+
+    with httpx.Client(timeout=10) as node, open_site({"/": forward}) as proxy:
+        proxied = attrs.evolve(operator, url=proxy.url)
+        assert proxied.deploy("--yes") == 0
+        assert proxied.show() == 0

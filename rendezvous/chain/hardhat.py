@@ -1,0 +1,16 @@
+"""Recognition of Hardhat's chain, which is empty again after each restart."""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__: list[str] = []
+
+HARDHAT_CHAIN_ID: Final = 31337
+
+
+def add_reset_hint(hint: str, chain_id: int) -> str:
+    """Put the command that starts again before a hint, if the lost chain was Hardhat's."""
+    if chain_id != HARDHAT_CHAIN_ID:
+        return hint
+    return f"if Hardhat was restarted, stop the root and run:\n  swarm-root contract reset --rpc URL\notherwise, {hint}"
