@@ -1,7 +1,7 @@
 """Run a complete swarm on this machine and verify its results and payments.
 
-The demo starts a chain, an IPFS node, a root, three workers and a small site, then runs an unchanged
-``multiprocessing`` program and scrapes 24 pages, all with rewards. It checks the outcome against the ledger, the block
+The demo starts a chain, an IPFS node, a root, three workers and a small site, then scrapes 24 pages at the default rate
+and runs an unchanged ``multiprocessing`` program, all with rewards. It checks the outcome against the ledger, the block
 store, the receipts and the on-chain balances, and reports what it observed on one screen.
 
 Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain and the IPFS node.
@@ -14,6 +14,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import shlex
 import shutil
 import signal
@@ -42,7 +43,7 @@ from swarm.client import Client, Result
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
-from swarm.model import TERMINAL, RefusalCode, Status, Via
+from swarm.model import TERMINAL, RefusalCode, Status
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
 from swarm.worker.code.sandbox import Sandbox
@@ -50,27 +51,18 @@ from swarm.worker.code.sandbox import Sandbox
 T = TypeVar("T")
 
 WORKERS = ("alice", "bob", "carol")
-SLOTS = 2
-#: The root offers half of a batch directly, which fills every slot, and announces the other half by gossip.
-BATCH_TASKS = 2 * SLOTS * len(WORKERS)
-PAGE_TASKS = 2 * BATCH_TASKS
-#: Long enough for the gossip to arrive before a slot is free. An idle worker would ask the root for work instead.
-PAGE_DELAY_S = 0.5
-#: Some tasks may be picked up by a routine poll before their offer arrives.
-MIN_GRANTS_BY_OFFER = 6
+PAGE_TASKS = 24
 PAGES = PAGE_TASKS - 1
 PROGRAM = Path(__file__).resolve().with_name("primes.py")
 #: What the program must print. Each count is one call.
 PRIME_COUNTS = [25, 168, 1_229]
 TASKS = len(PRIME_COUNTS) + PAGE_TASKS
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
+UPLOADED_BLOCKS = re.compile(r'swarm_uploaded_blocks_total{via="(\w+)"} (\d+)')
 
-POLL_S = 0.05
-START_TIMEOUT_S = 60.0
-TASK_TIMEOUT_S = 60.0
-FUNDING_DELAY_S = 3.0
-#: Funding and settlement each need a block plus two confirmations. This allows for a busy machine.
-SETTLE_TIMEOUT_S = 90.0
+POLL_S = 0.2
+#: The longest step takes 20 s on an idle machine. This allows for a very busy one.
+STEP_TIMEOUT_S = 180.0
 #: Longer than a worker's 8 s drain period.
 STOP_TIMEOUT_S = 10.0
 STOPPED = "\nstopped; all processes of the demo have ended"
@@ -194,8 +186,8 @@ def show_progress(message: str) -> None:
 
 def start_site(supervisor: Supervisor) -> str:
     site = Path(__file__).parent / "site"
-    program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES), "--delay", str(PAGE_DELAY_S))
-    return supervisor.wait_for(lambda: first_line(program.out), START_TIMEOUT_S, "site")
+    program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES))
+    return supervisor.wait_for(lambda: first_line(program.out), STEP_TIMEOUT_S, "site")
 
 
 def start_chain(supervisor: Supervisor) -> DemoChain:
@@ -206,7 +198,7 @@ def start_chain(supervisor: Supervisor) -> DemoChain:
         port,
         root=supervisor.directory / "root",
         run=supervisor.run,
-        wait_for_node=lambda http: supervisor.wait_for(lambda: is_node_up(http), START_TIMEOUT_S, "chain"),
+        wait_for_node=lambda http: supervisor.wait_for(lambda: is_node_up(http), STEP_TIMEOUT_S, "chain"),
     )
 
 
@@ -216,7 +208,7 @@ def start_kubo(supervisor: Supervisor, ipfs: Path) -> str:
     supervisor.environment |= {"IPFS_PATH": str(repository), "IPFS_TELEMETRY": "off"}
     create_repository(ipfs, repository, run=supervisor.run)
     supervisor.start("kubo", str(ipfs), "--repo-dir", str(repository), "daemon", "--migrate=false")
-    return supervisor.wait_for(lambda: api_address(repository), START_TIMEOUT_S, "Kubo")
+    return supervisor.wait_for(lambda: api_address(repository), STEP_TIMEOUT_S, "Kubo")
 
 
 def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None) -> dict[str, Any]:
@@ -224,7 +216,7 @@ def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None
     supervisor.start(
         "root",
         *("swarm-root", "run", "--data", str(supervisor.directory / "root"), "--bind", "127.0.0.1:0"),
-        *("--ready-file", str(ready), "--host-rate", "0", "--allow-private", "on"),
+        *("--ready-file", str(ready), "--allow-private", "on"),
         *(chain.options if chain is not None else ()),
         *(("--ipfs", kubo) if kubo is not None else ()),
     )
@@ -233,7 +225,7 @@ def start_root(supervisor: Supervisor, chain: DemoChain | None, kubo: str | None
         with contextlib.suppress(FileNotFoundError, ValueError):
             return json.loads(ready.read_text())
 
-    return dict(supervisor.wait_for(read, START_TIMEOUT_S, "root"))
+    return dict(supervisor.wait_for(read, STEP_TIMEOUT_S, "root"))
 
 
 def has_sandbox() -> bool:
@@ -254,7 +246,7 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str, *, is_
     functions = ("--accept-code-from", operator, "--sandbox", "on" if is_sandboxed else "off", "--processes", "1")
     for name in WORKERS:
         data = supervisor.directory / name
-        options = ("--name", name, "--data", str(data), "--slots", str(SLOTS), "--allow-private", "on")
+        options = ("--name", name, "--data", str(data), "--allow-private", "on")
         supervisor.start(name, "swarm-worker", join_link, *options, *functions)
     supervisor.run("swarm-root", "code", "allow", operator, "--data", str(supervisor.directory / "root"))
 
@@ -263,7 +255,7 @@ def start_workers(supervisor: Supervisor, client: Client, join_link: str, *, is_
         show_progress(f"{subscribed} of {len(WORKERS)} workers receive gossip")
         return subscribed == len(WORKERS)
 
-    supervisor.wait_for(all_subscribed, START_TIMEOUT_S, "all workers to receive gossip")
+    supervisor.wait_for(all_subscribed, STEP_TIMEOUT_S, "all workers to receive gossip")
 
 
 def run_program(client: Client, supervisor: Supervisor, *, reward_wei: int) -> tuple[str, str]:
@@ -271,40 +263,30 @@ def run_program(client: Client, supervisor: Supervisor, *, reward_wei: int) -> t
     show_progress(f"running {PROGRAM.name}")
     reward = ("--reward", f"{reward_wei}wei") if reward_wei else ()
     program = supervisor.start("program", "swarm", "python", *reward, str(PROGRAM))
-    exit_code = program.process.wait(TASK_TIMEOUT_S)
+    exit_code = program.process.wait(STEP_TIMEOUT_S)
     output = program.out.read_text().strip()
     expected = str(PRIME_COUNTS)
     if exit_code or output != expected:
         raise DemoError(f"{PROGRAM.name} printed {output!r} and exited with {exit_code}; expected {expected}")
     supervisor.programs.remove(program)
-    (job,) = client.jobs()
-    return job.id, output
+    newest_job = next(iter(client.jobs()))
+    return newest_job.id, output
 
 
 def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int) -> str:
     """Submit the tasks, wait for them to finish and return the job ID."""
-    urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)]
-    defaults: dict[str, Any] = {"kind": "scrape", "spec": {"extract": EXTRACT}, "reward_wei": str(reward_wei)}
-    # Delay the failing task until it is funded. Otherwise it would never reach the chain, and there would be no refund.
-    missing = NewTask(urls=(f"{site}/missing",), not_before_s=FUNDING_DELAY_S if reward_wei else 0.0, **defaults)
-    tasks = [*(NewTask(urls=(url,), **defaults) for url in urls), missing]
-    job: str | None = None
-    for start in range(0, PAGE_TASKS, BATCH_TASKS):
-        if job is not None and reward_wei:
-            wait_settled(client, supervisor, job)  # a busy root would delay the next funding
-        job = client.submit(tasks[start : start + BATCH_TASKS], name="demo", job=job).job
-        wait_done(client, supervisor, job)
-    assert job is not None
-    return job
+    # The dead link is last, so its reward reaches the chain long before it fails and is refunded.
+    urls = [*(f"{site}/item/{number}" for number in range(1, PAGES + 1)), f"{site}/missing"]
+    tasks = [NewTask(kind="scrape", urls=(url,), spec={"extract": EXTRACT}, reward_wei=str(reward_wei)) for url in urls]
+    job = client.submit(tasks, name="demo").job
 
-
-def wait_done(client: Client, supervisor: Supervisor, job: str) -> None:
     def done() -> bool:
         view = client.job(job)
         show_progress(f"{sum(view.counts.get(status, 0) for status in TERMINAL)} of {PAGE_TASKS} pages finished")
         return view.done
 
-    supervisor.wait_for(done, TASK_TIMEOUT_S, "the tasks to finish")
+    supervisor.wait_for(done, STEP_TIMEOUT_S, "the tasks to finish")
+    return job
 
 
 def wait_reported(client: Client, supervisor: Supervisor) -> list[WorkerView]:
@@ -318,10 +300,10 @@ def wait_reported(client: Client, supervisor: Supervisor) -> list[WorkerView]:
         peer_ids = {worker.peer_id for worker in workers}
         have_met = all(peer_ids.intersection(network.peers or ()) for network in networks)
         granted = sum(network.arrivals.total for network in networks)
-        return workers if have_met and all(worker.name for worker in workers) and granted >= TASKS else None
+        return workers if have_met and all(worker.name for worker in workers) and granted >= PAGE_TASKS else None
 
     show_progress("waiting for the workers to report their peers and tasks")
-    return supervisor.wait_for(reported, START_TIMEOUT_S, "the workers to report their peers and tasks")
+    return supervisor.wait_for(reported, STEP_TIMEOUT_S, "the workers to report their peers and tasks")
 
 
 def wait_settled(client: Client, supervisor: Supervisor, job: str) -> list[TaskView]:
@@ -332,10 +314,32 @@ def wait_settled(client: Client, supervisor: Supervisor, job: str) -> list[TaskV
         show_progress(f"{sum(task.paid is not None for task in tasks)} of {len(tasks)} tasks are paid")
         return tasks if all(task.paid or task.refunded for task in tasks) else None
 
-    return supervisor.wait_for(settled, SETTLE_TIMEOUT_S, "payment of the tasks")
+    return supervisor.wait_for(settled, STEP_TIMEOUT_S, "payment of the tasks")
 
 
 # Verification
+
+
+def verify_gossip(workers: Sequence[WorkerView]) -> str:
+    """Describe the share of pages that arrived by gossip. Only the workers know, because offers can also be direct.
+
+    Any share but zero passes, because the root notifies a worker directly if gossip is late on a busy machine.
+    """
+    arrivals = [story.get_network(worker).arrivals for worker in workers]
+    by_gossip = sum(entry.by_gossip for entry in arrivals)
+    if not by_gossip:
+        raise DemoError("no page arrived by gossip")
+    return f"{by_gossip} of {sum(entry.total for entry in arrivals)} pages reached their workers over GossipSub"
+
+
+def verify_uploads(url: str, key: str) -> str:
+    """Describe the share of blocks that the root received at its IPFS API. A worker with a backlog sends bundles."""
+    headers = {"Authorization": f"Bearer {key}"}
+    response = httpx.get(f"{url}/metrics", headers=headers, timeout=STEP_TIMEOUT_S, trust_env=False).raise_for_status()
+    blocks = {via: int(count) for via, count in UPLOADED_BLOCKS.findall(response.text)}
+    if not blocks.get("ipfs"):
+        raise DemoError("no block was uploaded through the IPFS HTTP API")
+    return f"{blocks['ipfs']} of {sum(blocks.values())} blocks were uploaded with ipfshttpclient"
 
 
 def verify_results(client: Client, job: str) -> list[TaskView]:
@@ -371,7 +375,7 @@ def claim_again(url: str, task: TaskView, data: Path) -> str:
     membership = read_membership(data)
     assert membership is not None
     headers = {"Authorization": f"Bearer {membership.api_key}"}
-    response = httpx.post(f"{url}/v1/tasks/{task.id}/claim", headers=headers, timeout=TASK_TIMEOUT_S, trust_env=False)
+    response = httpx.post(f"{url}/v1/tasks/{task.id}/claim", headers=headers, timeout=STEP_TIMEOUT_S, trust_env=False)
     code = (response.json().get("error") or {}).get("code")
     if code != RefusalCode.INVALID_ASSIGNEE:
         raise DemoError(f"a second claim for {story.name_task(task)} got HTTP {response.status_code}: {response.text}")
@@ -387,7 +391,7 @@ def read_result(client: Client, supervisor: Supervisor, task: TaskView, ipfs: Pa
     rows = client.content(cid).decode().strip()
     if ipfs is None:
         return [f"read back {cid}", rows]
-    if supervisor.run(str(ipfs), "cat", f"--timeout={TASK_TIMEOUT_S}s", cid) != rows:
+    if supervisor.run(str(ipfs), "cat", f"--timeout={STEP_TIMEOUT_S}s", cid) != rows:
         raise DemoError(f"Kubo and the root return different content for {cid}")
     return [f"ipfs cat {cid}", rows]
 
@@ -419,36 +423,38 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     ipfs = None if unpaid else find_kubo()
     kubo = None if ipfs is None else start_kubo(supervisor, ipfs)
     ready = start_root(supervisor, chain, kubo)
-    key_file = Path(ready["operator_key_file"])
+    key = Path(ready["operator_key_file"]).read_text().strip()
     store = "in Kubo" if kubo else "on disk"
     print_section("Root", [f"root listening at {ready['door']}, storing results {store}"])
-    with Client(ready["door"], key_file.read_text().strip()) as client:
+    with Client(ready["door"], key) as client:
         is_sandboxed = has_sandbox()
         start_workers(supervisor, client, ready["join_link"], is_sandboxed=is_sandboxed)
         reward_wei = 0 if chain is None else REWARD_WEI
-        call_job, output = run_program(client, supervisor, reward_wei=reward_wei)
         page_job = scrape(client, supervisor, site, reward_wei=reward_wei)
         workers = wait_reported(client, supervisor)
         names = {worker.address: worker.name or "" for worker in workers}
         print_section("Peers", story.describe_peers(workers, root=ready["peer_id"]))
-        print_section("Gossip", story.describe_arrivals(workers))
+        print_section("Gossip", [verify_gossip(workers)])
+        if kubo is not None:
+            print_section("Uploads", [verify_uploads(ready["door"], key)])
+        pages = verify_results(client, page_job)
+        print_section("Page", read_result(client, supervisor, pages[0], ipfs))
+        call_job, output = run_program(client, supervisor, reward_wei=reward_wei)
         calls = list(client.tasks(job=call_job))
         print_section("Program", story.describe_program(PROGRAM.name, output, calls, is_sandboxed=is_sandboxed))
-        pages = verify_results(client, page_job)
         tasks = [*calls, *pages]
         first = tasks[0]
         rival = next(name for address, name in names.items() if address != first.assignee)
         rejection = claim_again(ready["door"], first, supervisor.directory / rival)
         print_section("Claim", story.describe_claim(first, names, rival=rival, rejection=rejection))
-        print_section("Page", read_result(client, supervisor, pages[0], ipfs))
-        money = ""
+        outcome = "1 dead link"
         if chain is not None:
             tasks = [*wait_settled(client, supervisor, call_job), *wait_settled(client, supervisor, page_job)]
             verify_payments(client, chain, tasks)
             paid, refunded = sum(bool(task.paid) for task in tasks), sum(bool(task.refunded) for task in tasks)
             if (paid, refunded) != (TASKS - 1, 1):
                 raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {TASKS - 1} and 1")
-            money = f"{paid} paid, {refunded} refunded, "
+            outcome = f"{paid} paid, {refunded} refunded"
             for label, task in (("Payment", first), ("Refund", next(task for task in tasks if task.refunded))):
                 print_section(label, story.describe_payment(client.task(task.id), names))
             balances = {address: chain.read_balance(address) for address in names}
@@ -456,29 +462,24 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     elapsed_s = time.monotonic() - started_at
     statuses = [task.status for task in tasks]
     completed, failed = statuses.count(Status.COMPLETED), statuses.count(Status.FAILED)
-    by_offer = sum(task.via == Via.OFFER for task in tasks)
     if (len(tasks), completed, failed) != (TASKS, TASKS - 1, 1):
         raise DemoError(
             f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected {TASKS}, {TASKS - 1} and 1"
         )
-    if by_offer < MIN_GRANTS_BY_OFFER and not keep:  # a busy machine misses offers, but the swarm is still usable
-        raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
-    summary = (
-        f"demo ok: {len(tasks)} tasks, {completed} completed, {failed} failed, {by_offer} by offer, "
-        f"{completed} results verified, {money}{elapsed_s:.1f} s"
-    )
+    summary = f"demo ok: {len(tasks)} tasks, {completed} completed and verified, {outcome}, {elapsed_s:.0f} s"
     if keep:
         print(summary)
         link, cid = ready["join_link"], pages[0].result if kubo else None
-        commands = suggest_commands(supervisor.directory, site=site, join_link=link, is_paid=not unpaid, cid=cid)
-        environment = write_environment(supervisor, chain, ipfs)
+        commands = suggest_commands(site=site, is_paid=not unpaid, cid=cid)
+        environment = write_environment(supervisor, chain, ipfs, join_link=link)
         keep_running(supervisor, link, [f"source {shlex.quote(str(environment))}", *commands])
     return summary
 
 
-def write_environment(supervisor: Supervisor, chain: DemoChain | None, ipfs: Path | None) -> Path:
+def write_environment(supervisor: Supervisor, chain: DemoChain | None, ipfs: Path | None, *, join_link: str) -> Path:
     """Write a shell script that points ``swarm``, ``swarm-root`` and ``ipfs`` at the demo."""
     variables = {"SWARM_PROFILE": str(supervisor.profile), "SWARM_ROOT_DATA": str(supervisor.directory / "root")}
+    variables |= {"DEMO": str(supervisor.directory), "LINK": join_link}
     programs = [str(Path(sys.executable).parent)]
     if chain is not None:
         variables |= {"SWARM_ROOT_RPC": chain.url, "SWARM_ROOT_CONTRACT": chain.contract}
@@ -492,17 +493,15 @@ def write_environment(supervisor: Supervisor, chain: DemoChain | None, ipfs: Pat
     return file
 
 
-def suggest_commands(directory: Path, *, site: str, join_link: str, is_paid: bool, cid: str | None) -> Iterator[str]:
+def suggest_commands(*, site: str, is_paid: bool, cid: str | None) -> Iterator[str]:
     """Yield commands to try, each after a comment. ``cid`` is a result that Kubo has, if Kubo is running."""
-    crawl = f"swarm crawl {site}/ -e title=h1::text -e price=.price::text --require price --no-ids"
+    crawl = f"swarm crawl {site}/ -e title=h1::text --no-ids"
+    yield from ("# show the swarm's parts and workers", "swarm status")
     yield from ("# print a login link for the dashboard", "swarm-root dashboard")
     if is_paid:
         yield "# crawl the site, and pay the workers with vouchers"
-        yield f"{crawl} --reward 0.001eth --budget 0.1eth --settle channel"
-        yield from (
-            "# show a worker's earnings",
-            f"swarm-worker wallet --data {shlex.quote(str(directory / WORKERS[0]))}",
-        )
+        yield from (f"{crawl} \\", "    --reward 0.001eth --budget 0.1eth --settle channel")
+        yield from ("# show a worker's earnings", f'swarm-worker wallet --data "$DEMO/{WORKERS[0]}"')
         yield from ("# pay out all vouchers in one transaction", "swarm-root channel pay --all --yes")
         yield from ("# show the root's balances", "swarm-root wallet show")
     else:
@@ -510,14 +509,14 @@ def suggest_commands(directory: Path, *, site: str, join_link: str, is_paid: boo
     if cid is not None:
         yield from ("# read a result from IPFS", f"ipfs cat {cid}")
     yield "# add a worker"
-    yield shlex.join(["swarm-worker", join_link, "--data", str(directory / "dave"), "--allow-private", "on"])
+    yield 'swarm-worker "$LINK" --name dave --data "$DEMO/dave" --allow-private'
 
 
 def keep_running(supervisor: Supervisor, join_link: str, commands: Iterable[str]) -> None:
     """Print the join link and the commands to try, and wait for Ctrl-C."""
-    print(f"\nThe swarm is still running. Its join link, which works on this machine only, is:\n\n    {join_link}\n")
+    print(f"\nThe swarm is still running. Its join link works only on this machine:\n\n    {join_link}\n")
     print("Try these in another terminal:\n", *(f"    {line}" for line in commands), sep="\n")
-    print(f"\nLogs and data are in {supervisor.directory}. Press Ctrl-C to stop and delete them.", flush=True)
+    print(f"\nLogs and data are in {supervisor.directory}.\nPress Ctrl-C to stop and delete them.", flush=True)
     try:
         supervisor.wait_for(lambda: None, float("inf"), "Ctrl-C")
     except (KeyboardInterrupt, SystemExit) as exc:

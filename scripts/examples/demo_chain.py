@@ -80,7 +80,8 @@ class DemoChain:
                 raise ChainError(f"{address} completed {completed} tasks and has {balance_wei} wei")
         free_wei = escrow.decode_balance(self._read(calldata.balance_call(self.payer)))
         held_wei = self.read_balance(self.contract)
-        if (free_wei, held_wei) != (refunded * REWARD_WEI,) * 2:
+        # Nothing may remain in escrow. The root may have spent a refund on later tasks.
+        if free_wei != held_wei or free_wei > refunded * REWARD_WEI:
             raise ChainError(f"the contract holds {held_wei} wei, {free_wei} of them free; {refunded} were refunded")
 
     def read_balance(self, address: Address) -> Wei:

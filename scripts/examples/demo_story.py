@@ -36,13 +36,6 @@ def describe_peers(workers: Sequence[WorkerView], *, root: str) -> Iterator[str]
         yield f"{worker.name} found {ways or 'no peers'}"
 
 
-def describe_arrivals(workers: Sequence[WorkerView]) -> Iterator[str]:
-    """Say how many tasks arrived by gossip. Only the workers know, because the root also offers tasks directly."""
-    arrivals = [get_network(worker).arrivals for worker in workers]
-    total, by_gossip = sum(entry.total for entry in arrivals), sum(entry.by_gossip for entry in arrivals)
-    yield f"{by_gossip} of {total} tasks arrived by gossip, {total - by_gossip} directly from the root"
-
-
 def describe_program(name: str, output: str, calls: Sequence[TaskView], *, is_sandboxed: bool) -> Iterator[str]:
     noun = "sandboxed worker" if is_sandboxed else "unsandboxed worker"
     yield f"swarm python {name} ran on {number_of(len({call.assignee for call in calls}), noun)}: {output}"
@@ -69,7 +62,7 @@ def describe_earnings(
         paid = [task for task in tasks if task.assignee == address and task.paid is not None]
         pages = sum(bool(task.urls) for task in paid)
         work = f"{number_of(len(paid) - pages, 'call')} and {number_of(pages, 'page')}"
-        yield f"{name:<6} {format_eth(balances[address])} for {work}, the balance of {shorten_address(address)}"
+        yield f"{name:<6} {work}: {shorten_address(address)} holds exactly {format_eth(balances[address])}"
 
 
 def name_task(task: TaskView) -> str:

@@ -7,24 +7,23 @@ import re
 import signal
 import subprocess
 import sys
-import textwrap
 from decimal import Decimal
 from pathlib import Path
 
 import pytest
 
 from tests.acceptance.harness import PROJECT, command, until
+from tests.acceptance.test_guide import read_commands
 from tests.patience import TEST_TIMEOUT_S
 from tests.terminal import COLUMNS, read_screen
 from tests.tied import tied
 
 pytestmark = pytest.mark.acceptance
 
-#: Half a minute on an idle machine of two cores.
+#: Under a minute on an idle machine of two cores.
 DEMO_S = 2 * TEST_TIMEOUT_S
-COUNTED = r"demo ok: 27 tasks, 26 completed, 1 failed, (\d+) by offer, 26 results verified, "
-PAID = COUNTED + r"26 paid, 1 refunded, [\d.]+ s"
-UNPAID = COUNTED + r"[\d.]+ s"
+PAID = r"demo ok: 27 tasks, 26 completed and verified, 26 paid, 1 refunded, \d+ s"
+UNPAID = r"demo ok: 27 tasks, 26 completed and verified, 1 dead link, \d+ s"
 PROGRAM = r"swarm python primes.py ran on \d {} workers?: \[25, 168, 1229\]"
 
 
@@ -60,6 +59,10 @@ def leftover_processes(directory: Path) -> list[str]:
     return commands
 
 
+def list_labels(lines: list[str]) -> list[str]:
+    return [line.partition(" ")[0] for line in lines]
+
+
 def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
@@ -69,16 +72,18 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     summary = re.fullmatch(PAID, text.splitlines()[-1])
     assert code == 0, text
     assert summary, text
-    assert int(summary[1]) >= 6
     assert list(directory.iterdir()) == []
     assert leftover_processes(directory) == []
 
-    *story, last_line = text[text.index("Site ") :].splitlines()
+    story = text[text.index("Site ") :].splitlines()
     assert max(map(len, story)) <= COLUMNS
-    assert len(story) + len(textwrap.wrap(last_line, COLUMNS)) < 24
+    assert len(story) < 24
+    in_readme = (PROJECT / "README.md").read_text().split("$ ./scripts/demo\n")[1].partition("```")[0]
+    assert list_labels(in_readme.splitlines()) == list_labels(story), "copy the demo's output to the README"
     assert len(re.findall(r"(alice|bob|carol) found the root from the join link", text)) == 3
     assert re.search(r", (alice|bob|carol)( and \w+)? through the DHT", text)
-    assert re.search(r"\d+ of \d+ tasks arrived by gossip", text)
+    assert re.search(r" [1-9]\d* of \d+ pages reached their workers over GossipSub", text)
+    assert re.search(r" [1-9]\d* of \d+ blocks were uploaded with ipfshttpclient", text)
     assert re.search(PROGRAM.format("sandboxed"), text)
     claim = re.search(
         r"\(a call\) was granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text
@@ -91,12 +96,12 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
         rf" +paid +0.001 eth sent to {claim[1]}, transaction 0x",
         text,
     )
-    earnings = re.findall(r"([\d.]+) eth for (\d+) calls? and (\d+) page", text)
+    earnings = re.findall(r"(\d+) calls? and (\d+) pages?: \S+ holds exactly ([\d.]+) eth", text)
     assert len(earnings) == 3
-    for ether, calls, pages in earnings:
+    for calls, pages, ether in earnings:
         assert Decimal(ether) == Decimal("0.001") * (int(calls) + int(pages))
-    assert sum(int(calls) for _, calls, _ in earnings) == 3
-    assert sum(int(pages) for _, _, pages in earnings) == 23
+    assert sum(int(calls) for calls, _, _ in earnings) == 3
+    assert sum(int(pages) for _, pages, _ in earnings) == 23
 
 
 @pytest.mark.parametrize(("number", "options"), [(signal.SIGINT, ()), (signal.SIGTERM, ("--unpaid",))])
@@ -120,10 +125,10 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
-    demo = start(directory, out, "--unpaid", "--keep")
+    start_demo, add_worker = read_commands("Start with the demo")
+    demo = start(directory, out, *start_demo.split()[1:], "--unpaid")
     until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
-    (summary,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
-    assert int(summary[1]) >= 6
+    assert re.search(UNPAID, out.read_text())
     assert re.search(PROGRAM.format("unsandboxed"), out.read_text())
     assert any("Accepting code from operator, WITHOUT" in log.read_text() for log in directory.glob("*/alice.*"))
     assert leftover_processes(directory)
@@ -133,6 +138,11 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     assert heading.split()[-6:] == ["peers", "gossip", "connections", "cores", "busy", "memory"]
     assert all(re.search(r" direct:\d+ +0 of \d+ +[\d.]+ [MG]B$", line) for line in workers)
     assert sorted(line.split()[0] for line in workers) == ["alice", "bob", "carol"]
+
+    (source,) = re.findall(r"(?m)^ +(source .+)", out.read_text())
+    script = f"trap 'kill %1; wait' EXIT\n{source}\n{add_worker}"
+    shell = tied(["timeout", str(TEST_TIMEOUT_S), "bash", "-ec", script], death_signal=signal.SIGTERM)
+    assert "\ndave " in subprocess.check_output(shell, text=True)
 
     demo.send_signal(signal.SIGINT)
     until(lambda: "stopping the demo" in out.read_text(), "the shutdown message")
