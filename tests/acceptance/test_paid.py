@@ -166,7 +166,8 @@ def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: P
 
     job, earned_wei = submitted["job"], paid.ether(alice.address) - before
     check_earnings(root, alice, paid_wei=earned_wei, pending_wei=0)
-    assert root.api.call("GET", f"/v1/jobs/{job}/cost").ok() == {"cost_wei": str(earned_wei), "rewards": 5}
+    cost = root.api.call("GET", f"/v1/jobs/{job}/cost").ok()
+    assert cost == {"cost_wei": str(earned_wei), "rewards": 5, "on_chain": 6, "paid": 5, "refunded": 1}
     payment, refund = views[0]["payments"][1], views[5]["payments"][1]
     assert (payment["step"], payment["payee"], refund["step"]) == ("paid", alice.address, "refunded")
     for view in (views[0], views[5]):
