@@ -167,6 +167,7 @@ NOT_LONG: Final = (
     "tests/rendezvous/api/families/test_spot_checks.py::test_fabricated_row_is_rejected_and_task_is_reassigned",
     "tests/rendezvous/api/families/test_spot_checks.py::test_third_worker_breaks_tie",
     "tests/rendezvous/test_call_screens.py::test_worker_can_be_revoked_by_name",
+    "tests/simulation/test_offers.py",
     "tests/simulation/test_simulation.py::test_every_task_finishes_exactly_once",
     "tests/swarm/crawler/by_example/test_examples.py::test_a_resumed_crawl_keeps_its_selectors",
     "tests/swarm/crawler/by_example/test_kinds.py::test_every_product_and_no_other_page_gives_a_row",

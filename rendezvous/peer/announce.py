@@ -136,8 +136,7 @@ class Announcer:
         self._offers[offer.id] = (offer, encode(offer), self._clock())
         self._offers.move_to_end(offer.id, last=False)
         self._urgent.add(offer.id)
-        # Closing takes a second message. That pays only if workers delay their claims, as older ones do for any offer.
-        if self._fleet.spread_s() > 0:
+        if offer.recipient is None:  # any other is closed in the message that carries it
             self._track(offer.id)
         self.on_publish()
         return True
@@ -162,13 +161,14 @@ class Announcer:
         offers: list[Offer] = []
         while self._offers and len(offers) < MAX_OFFERS_PER_MESSAGE:
             task, (offer, encoded, send_at) = next(iter(self._offers.items()))
-            if len(encoded) + 1 > free_bytes or send_at > self._sent_at:
+            size_bytes = len(encoded) + 1 + _CLOSED_BYTES
+            if size_bytes > free_bytes or send_at > self._sent_at:
                 break
             del self._offers[task]
             self._urgent.discard(task)
             offers.append(offer)
-            free_bytes -= len(encoded) + 1
-        closed: list[TaskId] = []
+            free_bytes -= size_bytes
+        closed = [offer.id for offer in offers if offer.recipient is not None]
         while self._closed and len(closed) < MAX_CLOSED_PER_MESSAGE and free_bytes >= _CLOSED_BYTES:
             closed.append(self._closed.popitem(last=False)[0])
             free_bytes -= _CLOSED_BYTES

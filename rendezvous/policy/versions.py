@@ -56,6 +56,12 @@ def check_approved(kind: str, versions: Mapping[str, str], approved: Mapping[str
     return None
 
 
+def knows_recipients(versions: Mapping[str, str]) -> bool:
+    """Return whether a worker recognises the offers that name it."""
+    release = _parse_release(versions.get(WORKER, ""))
+    return release is not None and release >= (0, 6)
+
+
 def _parse_release(text: str) -> tuple[int, int] | None:
     match = _RELEASE.match(text)
     return (int(match[1]), int(match[2])) if match else None

@@ -33,7 +33,8 @@ class Offer(Response, frozen=True):
     tier: TierText = DEFAULT_TIER
     reward_wei: WeiText = "0"
     requires: Requires = Requires()
-    #: The only worker that should claim the task (see ``tag_recipient``), or None if any may.
+    #: The only worker that should claim the task (see ``tag_recipient``), or None if any may. Such a task is also
+    #: listed in ``closed``, so that workers that do not know this field leave it alone.
     recipient: Annotated[str, Meta(max_length=64)] | None = None
 
 

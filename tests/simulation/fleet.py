@@ -125,7 +125,7 @@ class Fleet:
             roots=(self.root,),
             rng=self.rng,
             counts=Counter(),
-            hello=Hello(version="0.1.0", kinds={"noop": "1", "scrape": "1"}, slots=slots),
+            hello=Hello(version="0.6.0", kinds={"noop": "1", "scrape": "1"}, slots=slots),
             lies=lies,
             eternal=eternal,
         )

@@ -70,19 +70,22 @@ def test_workers_do_not_pair_up_with_sites(fleet):
     assert all(min(count_shares(fleet, tasks)) >= 6 for tasks in jobs)
 
 
-def test_older_worker_that_claims_every_offer_gets_only_its_share(fleet):
-    older = next(iter(fleet.workers.values())).state
-    announced = older.announced
+def test_older_worker_gets_its_share_and_claims_no_offer_to_another(fleet):
+    alice, *_ = fleet.workers.values()
+    restart(fleet, [alice], hello=msgspec.structs.replace(alice.hello, version="0.5.0"))
+    announced = alice.state.announced
 
-    def ignore_recipients(announcement, now):
+    def read_as_released(announcement, now):
         offers = tuple(msgspec.structs.replace(offer, recipient=None) for offer in announcement.offers)
         announced(msgspec.structs.replace(announcement, offers=offers), now)
+        alice.state.offers.close(announcement.closed)
 
-    older.announced = ignore_recipients
+    alice.state.announced = read_as_released
     tasks = fleet.submit([HOST] * 30)
     fleet.run(27.0)
 
     assert count_shares(fleet, tasks) == [10, 10, 10]
+    assert fleet.root.counts["claims"] <= 30
 
 
 def test_worker_that_cannot_run_the_pages_does_not_hold_them_up(fleet):

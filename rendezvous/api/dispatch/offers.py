@@ -13,22 +13,21 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import msgspec
 
 from rendezvous.fleet.registry import Fleet, PendingOffer
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
+from rendezvous.policy.versions import knows_recipients
 from swarm.model import Status, TaskId, Transition
 from swarm.wire import Offer
 from swarm.wire.gossip import tag_recipient
 from swarm.wire.tasks import NO_HOST
-
-if TYPE_CHECKING:
-    from rendezvous.peer.announce import Announcer
 
 __all__: list[str] = []
 
@@ -46,6 +45,14 @@ BUSY_INTERVAL_S: Final = 1.0
 RECHECK_INTERVAL_S: Final = 2.0
 #: A worker that joins late, or was busy with other work, catches up by at most this many pages.
 MAX_MISSED_TURNS: Final = 5
+
+
+class Announcer(Protocol):
+    """The part of ``rendezvous.peer.announce.Announcer`` that the API server uses. It may not import the peer."""
+
+    def publish(self, offer: Offer) -> bool: ...
+
+    def handle_events(self, events: Sequence[LedgerEvent]) -> None: ...
 
 
 class Offers:
@@ -72,6 +79,8 @@ class Offers:
         self._highest_turn = 0
         #: The workers that had pending offers after the last round.
         self._recipients: set[Worker] = set()
+        #: While the ledger chooses offers, the tasks that have been taken in the meantime.
+        self._taken: set[TaskId] | None = None
         self._chosen_at = -math.inf
         self._next_message_at = -math.inf
         self._due_at = math.inf
@@ -99,6 +108,8 @@ class Offers:
         closed = [event for event in events if event.source is Status.PENDING and event.to is not Status.PENDING]
         if self.announcer is not None:
             self.announcer.handle_events(closed)
+        if self._taken is not None:
+            self._taken.update(event.task for event in closed)
         now = self._clock()
         for event in closed:
             self._fleet.offers.pop(event.task, None)
@@ -145,37 +156,56 @@ class Offers:
         return worker.session is not None or self._is_in_mesh(worker)
 
     async def _make_offers(self) -> None:
-        # A site's tokens may not keep for the whole interval. Its tasks are then offered early, but not by gossip.
-        prefers_sessions = self.is_busy and self._clock() < self._next_message_at
-        if not prefers_sessions:
+        # A site's tokens may not keep until the next message. Workers are then only woken, which is fastest.
+        is_early = self.is_busy and self._clock() < self._next_message_at
+        if not is_early:
             self._next_message_at = self._clock() + BUSY_INTERVAL_S
         self._chosen_at = self._clock()
         self._due_at = math.inf
         idle = {worker.ref: worker for worker in self._fleet.live() if self._can_receive_offers(worker)}
         if not idle:
             return
-        in_turn = sorted(idle.values(), key=lambda worker: (worker.turn, self._rng.random()))
-        op = ChooseOffers(workers=tuple(map(_describe, in_turn)), offered=tuple(self._fleet.offers))
-        chosen = await self._ledger.call(op)
+        chosen = await self._choose(sorted(idle.values(), key=lambda worker: (worker.turn, self._rng.random())))
         for ref, offers in chosen.items():
-            self._send(idle[ref], offers, prefers_session=prefers_sessions)
+            worker = idle[ref]
+            if is_early and worker.session is not None and worker.takes_unoffered:
+                self._notify(worker, ())
+            else:
+                self._send(worker, offers)
+
+    async def _choose(self, workers: Sequence[Worker]) -> dict[WorkerRef, list[Offer]]:
+        op = ChooseOffers(workers=tuple(map(_describe, workers)), offered=tuple(self._fleet.offers))
+        taken = self._taken = set[TaskId]()
+        try:
+            chosen = await self._ledger.call(op)
+        finally:
+            self._taken = None
+        if chosen is None:
+            self._due_at = self._clock()
+            return {}
         if len(chosen) == WORKERS_PER_TRIAL:  # there may be enough for the next group too
             self._due_at = self._clock()
+        return {ref: [offer for offer in offers if offer.id not in taken] for ref, offers in chosen.items()}
 
-    def _send(self, worker: Worker, offers: Sequence[Offer], *, prefers_session: bool) -> None:
+    def _send(self, worker: Worker, offers: Sequence[Offer]) -> None:
         self._recipients.add(worker)
-        is_direct = not worker.gossip or (prefers_session and worker.session is not None and worker.takes_unoffered)
         direct = []
         for offer in offers:
             self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=self._clock() + CLAIM_TIMEOUT_S)
-            addressed = msgspec.structs.replace(offer, recipient=tag_recipient(worker.ref.instance, offer.id))
-            if is_direct or not self._publish(addressed):
+            if not self._announce(offer, worker):
                 direct.append(offer.id)
         if direct:
             self._notify(worker, tuple(direct))
 
-    def _publish(self, offer: Offer) -> bool:
-        return self.announcer is not None and self.announcer.publish(offer)
+    def _announce(self, offer: Offer, worker: Worker) -> bool:
+        """Send a worker its offer by gossip, and return False if it needs a direct notice instead."""
+        if self.announcer is None or not worker.gossip:
+            return False
+        if knows_recipients(worker.facts.versions):
+            offer = msgspec.structs.replace(offer, recipient=tag_recipient(worker.ref.instance, offer.id))
+        elif worker.session is not None:
+            return False
+        return self.announcer.publish(offer)
 
     def _follow_up(self) -> None:
         """Open each overdue offer to all workers. If nobody claims it then, forget it, so that it is made again."""
@@ -189,7 +219,8 @@ class Offers:
                 continue
             pending.is_open = True
             pending.expires_at = now + CLAIM_TIMEOUT_S
-            self._publish(pending.offer)
+            if self.announcer is not None:
+                self.announcer.publish(pending.offer)
             overdue.setdefault(pending.worker, []).append(task)
         for worker, tasks in overdue.items():
             self._count_turn(worker)  # otherwise, a worker that ignores offers would always be next

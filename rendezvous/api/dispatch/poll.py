@@ -277,7 +277,7 @@ class PollHandler:
                 ),
                 renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
                 charges=tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in poll.charges),
-                # An older worker also claims the offers that name another.
+                # An earlier offer to everyone may since have been replaced by one to another worker.
                 offers=tuple(filterfalse(withheld.__contains__, poll.offers))[: poll.free],
                 want=poll.want,
                 reserved=self._fleet.reserved(exclude=worker) if poll.want else (),

@@ -209,6 +209,11 @@ class Hosts:
 
     # ── hosts ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def are_rationed(self) -> bool:
+        """True if hosts have only the tokens that the shared rate limiter has issued for this group's grants."""
+        return self._tokens is not None and self._tokens.asked
+
     def host(self, number: int) -> HostState:
         state = self._hosts.get(number)
         return state or self.cache_row(self._tx.db.rows(HOST, n=number)[0])

@@ -43,8 +43,11 @@ class IdleWorker(Value, frozen=True, kw_only=True):
         return requirements.has_urls or self.takes_only_offers
 
 
-class ChooseOffers(Operation["dict[WorkerRef, list[Offer]]"], frozen=True, kw_only=True):
-    """Deal the tasks that can be claimed now to these workers in order, one at a time."""
+class ChooseOffers(Operation["dict[WorkerRef, list[Offer]] | None"], frozen=True, kw_only=True):
+    """Deal the tasks that can be claimed now to these workers in order, one at a time.
+
+    The result is None if the operation must be repeated in another transaction.
+    """
 
     workers: tuple[IdleWorker, ...]
     #: The tasks that are already on offer.
@@ -52,7 +55,7 @@ class ChooseOffers(Operation["dict[WorkerRef, list[Offer]]"], frozen=True, kw_on
 
 
 class _Trial(ReadyTasks):
-    """A scheduler whose picks leave no trace once ``release_tokens`` has been called."""
+    """A scheduler whose picks spend no tokens, money or shares."""
 
     def __init__(self, tx: Transaction, workers: Sequence[IdleWorker], offered: Sequence[TaskId]) -> None:
         self.workers: Final = {worker.ref: worker for worker in workers}
@@ -78,7 +81,9 @@ class _Trial(ReadyTasks):
         return [(number, required) for number, required in super()._list_eligible(poll) if worker.needs_offer(required)]
 
 
-def choose_offers(tx: Transaction, op: ChooseOffers) -> dict[WorkerRef, list[Offer]]:
+def choose_offers(tx: Transaction, op: ChooseOffers) -> dict[WorkerRef, list[Offer]] | None:
+    if tx.hosts.are_rationed:
+        return None
     tx.hosts.open_due()
     if tx.rule_cache.rules.pauses.swarm is not None or tx.counter(IN_GRACE):
         return {}

@@ -92,10 +92,10 @@ class OfferQueue:
         """
         last = self._positions.get(announcement.root)
         self._positions[announcement.root] = _Position(epoch=announcement.epoch, seq=announcement.seq)
+        self.close(announcement.closed)
         for offer in announcement.offers:
             if offer.id not in held:
                 self._add_announced(offer, now, spread_s=announcement.spread_s)
-        self.close(announcement.closed)
         self._evict()
         if last is None:
             return False

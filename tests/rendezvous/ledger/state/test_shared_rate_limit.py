@@ -15,6 +15,7 @@ from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import ProcessPoll, Submit
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import RETRY_AFTER_S, SharedRateLimiter, open_shared_rate_limiter
+from rendezvous.ledger.tasks.offers import ChooseOffers, IdleWorker
 from swarm.errors import QueueUnreachable
 from swarm.model import RefusalCode, Status
 from swarm.queue.rate_limit import TokenGrant, TokenRequest, open_rate_limiter
@@ -226,3 +227,15 @@ async def test_frozen_redis_blocks_the_ledger_only_until_the_timeout(tmp_path: P
                 assert not result.granted
             assert time.monotonic() - started_at < 10  # without the ledger's timeout, each call would take 5 s
             redis.thaw()
+
+
+def test_offers_are_chosen_again_if_their_group_took_shared_tokens(shared: Shared) -> None:
+    world = shared.world
+    claimed = world.submit_one(host="a.test")
+    other = world.submit_one(host="b.test")
+    poll = ProcessPoll(worker=ALICE, boot="boot", facts=NOOP, offers=(claimed,))
+    choose = ChooseOffers(workers=(IdleWorker(ref=BOB, facts=NOOP, limit=8, takes_only_offers=False),))
+
+    assert world.core.apply([poll, choose], now=world.now).results[1] is None
+    (chosen,) = world.core.apply([choose], now=world.now).results
+    assert [offer.id for offer in chosen[BOB]] == [other]
