@@ -104,7 +104,8 @@ def add_ipfs_routes(
     async def require_reader(request: web.Request) -> None:
         if authorize_read is None:
             await require_worker(request)
-            request[_READER] = partial(store.get, recover=True)
+            read_any: ReadBlock = partial(store.get, recover=True)
+            request[_READER] = read_any
             return
         reader = await authorize_read(request)
         if isinstance(reader, Refusal):
