@@ -25,7 +25,7 @@ class RedisServer:
         RuntimeError: redis-server is not installed.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *options: str) -> None:
         program = shutil.which("redis-server")
         if program is None:
             raise RuntimeError("redis-server is missing: apt-get install redis-server")
@@ -36,6 +36,7 @@ class RedisServer:
         self._argv = [
             *(program, "--port", str(self.port), "--bind", "127.0.0.1", "--dir", str(directory)),
             *("--save", "", "--appendonly", "yes", "--appendfsync", "always"),
+            *options,
         ]
         self.start()
 
@@ -70,8 +71,8 @@ class RedisServer:
 
 
 @contextlib.contextmanager
-def running_redis(directory: Path) -> Iterator[RedisServer]:
-    server = RedisServer(directory)
+def running_redis(directory: Path, *options: str) -> Iterator[RedisServer]:
+    server = RedisServer(directory, *options)
     try:
         yield server
     finally:

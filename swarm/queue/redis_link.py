@@ -6,11 +6,12 @@ Errors include the server's address and the cause. Passwords never appear in err
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Final, TypeVar
-from urllib.parse import parse_qsl, urlsplit, urlunsplit
+from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 
 import attrs
 
@@ -27,6 +28,8 @@ __all__ = ["RedisUrl", "TimeoutExecutor", "connect", "read_redis_url", "translat
 SCHEMES: Final = frozenset({"redis", "rediss", "unix"})
 #: A round trip takes 0.1 ms locally, and 0.2 s across a continent.
 TIMEOUT_S: Final = 5.0
+#: The options of a ``rediss`` URL that name PEM files. They are passed to redis-py.
+_TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 
 T = TypeVar("T")
 
@@ -56,20 +59,14 @@ def read_redis_url(text: str, *, known: Collection[str]) -> RedisUrl:
     Raises:
         ConfigurationError: the URL is invalid or has an unknown option.
     """
-    try:
-        parts = urlsplit(text.strip())
-        port = parts.port or 6379
-    except ValueError as exc:
-        raise ConfigurationError(f"invalid Redis URL: {exc}", hint="example: redis://127.0.0.1:6379/0") from exc
-    has_address = bool(parts.path) if parts.scheme == "unix" else bool(parts.hostname)
-    if parts.scheme not in SCHEMES or not has_address or parts.fragment:
-        raise ConfigurationError("invalid Redis URL", hint="example: redis://127.0.0.1:6379/0")
+    parts, port = _split_url(text)
     if parts.scheme != "unix" and not (parts.path in {"", "/"} or parts.path[1:].isdigit()):
         raise ConfigurationError(
             f"{parts.path[1:]!r} is not a Redis database number",
             hint="set the queue name with ?queue=NAME, as in redis://127.0.0.1:6379/0?queue=pages",
         )
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
+    tls_query = _take_tls_files(parts.scheme, options)
     for name in options:
         if name not in known:
             suggestion = nearest(name, known)
@@ -78,10 +75,42 @@ def read_redis_url(text: str, *, known: Collection[str]) -> RedisUrl:
     host = f"[{parts.hostname}]" if parts.hostname and ":" in parts.hostname else parts.hostname
     address = parts.path if parts.scheme == "unix" else f"{host}:{port}{parts.path.rstrip('/')}"
     return RedisUrl(
-        url=urlunsplit((parts.scheme, parts.netloc, parts.path, "", "")),
+        url=f"{parts.scheme}://{parts.netloc}{parts.path}{tls_query}",
         shown=f"{parts.scheme}://{address}",
         options=options,
     )
+
+
+def _split_url(text: str) -> tuple[SplitResult, int]:
+    """Return a URL's parts and its port. Errors quote nothing, because any part may be a piece of a password."""
+    hint = "example: redis://127.0.0.1:6379/0"
+    if "@" in text:
+        hint = "percent-encode the password: / is %2F, ? is %3F, # is %23 and [ is %5B"
+    error = ConfigurationError("invalid Redis URL", hint=hint)
+    try:
+        parts = urlsplit(text.strip())
+        port = parts.port or 6379
+    except ValueError:
+        raise error from None
+    if parts.scheme == "unix":
+        has_address = bool(parts.path) and ":" not in parts.netloc.rpartition("@")[2]
+    else:
+        has_address = bool(parts.hostname) and "@" not in parts.path
+    names = "".join(name for name, _ in parse_qsl(parts.query, keep_blank_values=True))
+    if parts.scheme not in SCHEMES or not has_address or parts.fragment or "@" in names:
+        raise error
+    return parts, port
+
+
+def _take_tls_files(scheme: str, options: dict[str, str]) -> str:
+    """Remove the TLS options, and return them as a query string."""
+    files = {name: options.pop(name) for name in _TLS_FILES if name in options}
+    for name, path in files.items():
+        if scheme != "rediss":
+            raise ConfigurationError(f"{name} in the Redis URL requires TLS", hint="start the URL with rediss://")
+        if not os.access(path, os.R_OK):
+            raise ConfigurationError(f"cannot read {path}", hint=f"set {name} in the Redis URL to a PEM file")
+    return f"?{urlencode(files)}" if files else ""
 
 
 def connect(where: RedisUrl, *, timeout_s: float = TIMEOUT_S) -> Redis:

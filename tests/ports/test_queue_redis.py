@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 import subprocess
 import sys
+import tempfile
+import traceback
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +23,7 @@ from tests.acceptance.harness import PROJECT, until
 from tests.free_port import free_port
 from tests.patience import TEST_TIMEOUT_S
 from tests.redis_server import RedisServer, running_redis
+from tests.sites import certificate
 from tests.tied import tied
 
 _numbers = itertools.count(1)
@@ -315,3 +318,27 @@ def test_corrupt_dead_letters_and_counters_do_not_block_queue(
     ]
     assert queue.ack(again[0]) is None  # type: ignore[arg-type]
     assert queue.stats().pending == 0
+
+
+@pytest.mark.parametrize("password", ["hunter2#", "hunter2/x", "12/hunter2", "12?hunter2", "[hunter2]", "a@b/hunter2"])
+def test_unencoded_password_gets_a_hint_and_stays_hidden(password: str) -> None:
+    with pytest.raises(ConfigurationError) as excinfo:
+        read_redis_url(f"redis://bob:{password}@127.0.0.1:6379/0?queue=pages", known=("queue",))
+    assert "percent-encode" in str(excinfo.value.hint)
+    assert "hunter2" not in "".join(traceback.format_exception(excinfo.value))
+
+
+def test_queue_connects_by_socket_and_with_a_private_ca(tmp_path: Path) -> None:
+    certificate(tmp_path, "127.0.0.1")
+    pem, port = str(tmp_path / "certificate.pem"), free_port()
+    tls = ("--tls-port", str(port), "--tls-cert-file", pem, "--tls-key-file", pem, "--tls-ca-cert-file", pem)
+    url = f"rediss://127.0.0.1:{port}?queue=pages&ssl_certfile={pem}"
+    with tempfile.TemporaryDirectory() as short, running_redis(tmp_path, *tls, "--unixsocket", f"{short}/redis.sock"):
+        with open_queue(f"unix://{short}/redis.sock?queue=pages") as queue:
+            queue.import_(["https://example.com/"])
+        with open_queue(f"{url}&ssl_ca_certs={pem}") as queue:
+            assert len(queue) == 1
+        with pytest.raises(QueueUnreachable, match="certificate"):
+            open_queue(url)
+        with pytest.raises(ConfigurationError, match="cannot read"):
+            open_queue(f"{url}&ssl_ca_certs={pem}.missing")
