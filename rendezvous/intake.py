@@ -225,7 +225,7 @@ class Intake:
             return f"{task.code}: {task.message}"
         message_id = message.id or delivery.id
         if not self._dedupe and message.task.dedupe is None:
-            task = msgspec.structs.replace(task, dedupe_key=f"message:{message_id}")
+            task = msgspec.structs.replace(task, dedupe_key=f"message:{message_id}", former_key=None)
         key = hashlib.sha256(f"{self._name}\0{message_id}".encode()).hexdigest()
         return Submit(
             owner=self._owner,

@@ -25,6 +25,7 @@ from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.tasks.submit import encode_context
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
 from swarm.content.calls import CODE_KIND
@@ -266,11 +267,15 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     except orjson.JSONEncodeError as exc:
         return Refusal(RefusalCode.BAD_REQUEST, f"spec or meta cannot be stored: {exc}; reduce its nesting depth")
     dedupe_key = form.dedupe_key or dedupe_key
+    former_key = None
     if task.dedupe is not None:
         ttl_error = check_task_dedupe_ttl(task.dedupe.ttl_s, task)
         if ttl_error is not None:
             return ttl_error
         dedupe_key, dedupe_ttl_s = f"key:{task.dedupe.key}", task.dedupe.ttl_s
+    elif form.dedupe_key is None and (context := encode_context(task.requires)):
+        former_key = dedupe_key
+        dedupe_key += context
     return PreparedTask(
         id=str(uuid7()),
         kind=task.kind,
@@ -288,6 +293,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
         expires_in_s=_choose_expiry_s(task),
         dedupe_key=dedupe_key,
         dedupe_ttl_s=dedupe_ttl_s,
+        former_key=former_key,
     )
 
 
@@ -304,7 +310,7 @@ def check_task_dedupe_ttl(ttl_s: float, task: NewTask) -> Refusal | None:
 
 
 def _default_dedupe(task: NewTask, urls: tuple[str, ...], job: JobId) -> tuple[str, float]:
-    """Return the default dedupe key and TTL. Tasks in a job are equal if their kind, URLs and spec are."""
+    """Return the default dedupe key, from the job and the task's kind, URLs and spec, and its TTL."""
     orjson.dumps([task.meta])  # checks the depth limit: a manifest nests meta one level deeper
     identity: list[Any] = [task.kind, urls, task.spec]
     digest = hashlib.sha256(orjson.dumps(identity, option=orjson.OPT_SORT_KEYS)).hexdigest()

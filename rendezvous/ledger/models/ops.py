@@ -55,6 +55,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     trusts_rows: bool = False
     #: See ``TaskBody.is_isolated``.
     is_isolated: bool = False
+    #: The key that releases up to 0.5.0 stored for this task, if it differs. It omits the profile, session and region.
+    former_key: str | None = None
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):

@@ -129,6 +129,29 @@ def _digest_of(owner: str, task: PreparedTask) -> str:
     return task.kept_digest or dedupe_digest(owner, task.dedupe_key)
 
 
+def encode_context(requires: Requires) -> str:
+    """Return the requirements that change what a site serves, as the end of a default key. It is empty without any."""
+    context = (requires.profile, requires.session, requires.region)
+    return orjson.dumps(context).decode() if any(context) else ""
+
+
+def _match_former_keys(tx: Transaction, op: Submit) -> Submit:
+    """Use the former key of each task that an earlier release has stored with the same context."""
+    digests = {
+        index: dedupe_digest(op.owner, task.former_key) for index, task in enumerate(op.tasks) if task.former_key
+    }
+    if not digests:
+        return op
+    holders = holders_of(tx, digests.values())
+    rows = tx.tasks([seq for seq, _ in holders.values()])
+    contexts = {row.seq: encode_context(row.requirements.requires) for row in rows}
+    tasks = list(op.tasks)
+    for index, digest in digests.items():
+        if digest in holders and contexts[holders[digest][0]] == encode_context(tasks[index].requires):
+            tasks[index] = msgspec.structs.replace(tasks[index], kept_digest=digest)
+    return msgspec.structs.replace(op, tasks=tuple(tasks))
+
+
 def holders_of(tx: Transaction, digests: Iterable[str]) -> dict[str, tuple[int, TaskId]]:
     """Return the number and ID of the task that currently holds each key. Free keys are omitted."""
     return _query_holders(tx, digests)()
@@ -162,6 +185,7 @@ def take_key(tx: Transaction, digest: str, seq: int) -> None:
 
 def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusal]:
     """Process a batch of submissions, and return the result of each."""
+    ops = [_match_former_keys(tx, op) for op in ops]
     repeated: dict[int, int] = {}  # idempotency keys that repeat within this batch
     first_by_key: dict[tuple[str, str], int] = {}
     for index, op in enumerate(ops):
