@@ -129,7 +129,7 @@ def build_template(job: JobDefinition) -> dict[str, Any]:
         "meta": job.meta,
         "priority": job.priority,
         "tier": job.tier,
-        "requires": Requires(labels=(*job.options.labels, *labels)),
+        "requires": Requires(profile=job.profile, region=job.region, labels=(*job.options.labels, *labels)),
         **({"reward_wei": str(job.options.reward_wei)} if job.options.reward_wei else {}),
         **({"max_run_s": RENDER_MAX_RUN_S} if job.render else {}),
     }

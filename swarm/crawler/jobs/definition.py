@@ -108,6 +108,8 @@ class JobDefinition:
     attempts = _Value[int | None]()
     priority = _Value[int]()
     tier = _Value[str]()
+    region = _Value[str | None]()
+    profile = _Value[str | None]()
     meta = _Value[dict[str, str]]()
     rate_per_s = _Value[float | None]()
     allow_private = _Value[bool]()

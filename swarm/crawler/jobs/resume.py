@@ -26,7 +26,7 @@ __all__ = ["ResumeFile"]
 #: With the spec and the rules, these make a job what it is. Others, such as the rate limit, may change on resuming.
 _IDENTIFYING_OPTIONS: Final = (
     *("example", "kind", "meta", "priority", "tier", "timeout", "attempts"),
-    *("label", "trusted_only", "reward", "budget", "settle"),
+    *("label", "region", "profile", "trusted_only", "reward", "budget", "settle"),
 )
 #: The suffix of a file whose job was reported as missing and replaced. It can be resumed, but is not reported again.
 _REPLACED: Final = ".replaced"

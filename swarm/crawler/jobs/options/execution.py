@@ -139,6 +139,22 @@ TASKS: Final = (
         example="interactive",
     ),
     _task_option(
+        "region",
+        Kind.TEXT,
+        help="Run only on workers that were started with this --region.",
+        metavar="REGION",
+        limit="Requires.region",
+        example="eu",
+    ),
+    _task_option(
+        "profile",
+        Kind.TEXT,
+        help="Run only on the worker that has --label profile:NAME.",
+        metavar="NAME",
+        limit="Requires.profile",
+        example="shop-account",
+    ),
+    _task_option(
         "meta",
         Kind.PAIRS,
         help="Attach metadata that is returned with each result.",
