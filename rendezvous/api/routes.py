@@ -305,7 +305,13 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/v1/status", status.status, roles=_OPERATOR),
     Route("GET", "/v1/queue", queue.queue, roles=_OPERATOR),
     Route(
-        "POST", "/v1/queue/import", queue.import_queue, roles=_OPERATOR, raw=True, max_body_bytes=MAX_SUBMISSION_BYTES
+        "POST",
+        "/v1/queue/import",
+        queue.import_queue,
+        roles=_OPERATOR,
+        queries=(queue.DEFAULT_JOB,),
+        raw=True,
+        max_body_bytes=MAX_SUBMISSION_BYTES,
     ),
     Route("GET", "/v1/queue/export", queue.export_queue, roles=_OPERATOR, media="application/jsonl"),
     Route("GET", "/v1/alerts", status.alerts, roles=_OPERATOR, item=status.AlertView),

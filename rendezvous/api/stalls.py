@@ -54,6 +54,9 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
     stalls = (*find_stalls(server), *((_NO_RENDERER,) if await _lacks_renderer(server, job) else ()))
     if pause := (await server.ledger.read(LedgerReader.list_space_pauses, brief=True)).get(job.id):
         return (*stalls, Stall(code=STORE_FULL, message=to_line(pause.why), hint=_SPACE_HINT))
+    if why := await server.ledger.read(lambda reader: reader.find_import_pause(job.id), brief=True):
+        hint = f"to run it as it is, the operator can use: swarm resume {job.id}"
+        return (*stalls, Stall(code="import_paused", message=to_line(f"the job is paused: {why}"), hint=hint))
     if job.trusted_only and job.counts.get(Status.PENDING) and await lacks_trusted_worker(server, job.id):
         return (*stalls, describe_trust_stall("this job"))
     if _may_be_held(server, job) and (hold := await server.ledger.read(partial(read_funding_stall, server, job=job))):

@@ -436,14 +436,21 @@ def show_queue(api: ApiHttp) -> None:
 
 @_command(("export to a file", "swarm-root queue export > queue.jsonl"), name="export")
 def export_queue(api: ApiHttp) -> None:
-    """Write queued tasks to standard output as JSON Lines.
+    """Write unfinished jobs to standard output as JSON Lines.
 
-    Each line contains a task with its ID, job and owner.
+    Each line contains a task, its result if it has one, and its job's settings. Warnings name what cannot be exported,
+    such as credentials. The jobs also remain on this root, so pause the swarm first.
     """
+    from rendezvous.commands.queue_files import ExportSummary, split_lines
+
+    summary = ExportSummary()
     with api.stream("GET", "/v1/queue/export") as response:
-        # Bytes bypass the escaping and the locale's encoding, so that a file can be imported again.
-        for chunk in response.iter_text() if sys.stdout.isatty() else response.iter_bytes():
-            click.echo(chunk, nl=False)
+        for line in split_lines(response.iter_bytes()):
+            summary.add(line)
+            # Bytes bypass the escaping and the locale's encoding, so that a file can be imported again.
+            click.echo(line.decode() if sys.stdout.isatty() else line, nl=False)
+    for warning in summary.list_warnings():
+        print_text(f"warning: {warning}", err=True)
 
 
 @_command(
@@ -453,18 +460,29 @@ def export_queue(api: ApiHttp) -> None:
 )
 @click.argument("file", type=click.File("rb"))
 def import_queue(api: ApiHttp, file: Any) -> int:
-    """Submit tasks from a JSON Lines file.
+    """Import jobs or tasks from a JSON Lines file.
 
-    Owners and jobs are preserved. Importing a file twice does not create duplicates.
+    Jobs keep their owners, settings, results and remaining budgets. A job that lacks anything is paused. Importing a
+    file twice does not create duplicates.
     """
+    from rendezvous.commands.queue_files import read_lines
+
     created = duplicates = rejected = offset = 0
-    for lines in _batch_lines(file):
-        response = _request(api, "POST", "/v1/queue/import", b"".join(lines))
+    query = ""
+    causes: dict[str, str] = {}
+    for lines in _batch_lines(read_lines(file)):
+        response = _request(api, "POST", f"/v1/queue/import{query}", b"".join(lines))
+        if "job" in response:
+            query = f"?job={response['job']}"
+        causes |= response.get("jobs", {})
         created, duplicates = created + response["created"], duplicates + response["duplicates"]
         rejected += response["refused"]
         for error in response.get("faults", []):
             print_text(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
         offset += len(lines)
+    for job, cause in causes.items():
+        if cause:
+            print_text(f"warning: job {job}: {cause}", err=True)
     print_text(f"{created} tasks created, {duplicates} already existed, {rejected} lines rejected")
     return 1 if rejected else 0
 

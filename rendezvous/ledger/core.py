@@ -96,7 +96,7 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
 #: They run after all links have been queued, and after payment operations, which are not listed here.
-#: The types that the crawler defines are listed by name, so that they are not imported.
+#: The types of the crawler and of job imports are listed by name, so that they are not imported.
 HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     rollback.CheckMark: lambda tx, op: rollback.check_mark(tx, op.mark),
     rollback.CheckNonce: rollback.check_nonce,
@@ -134,6 +134,9 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
+    "SubmitEarlierExport": lazy_function("rendezvous.ledger.transfer.restore:submit_earlier_export"),
+    "RestoreTasks": lazy_function("rendezvous.ledger.transfer.restore:restore_tasks"),
+    "FinishImport": lazy_function("rendezvous.ledger.transfer.restore:finish_import"),
     open_jobs.CloseJob: open_jobs.close_job,
     open_jobs.RecordHeartbeat: open_jobs.record_heartbeat,
     open_jobs.CloseAbandonedJobs: open_jobs.close_abandoned_jobs,

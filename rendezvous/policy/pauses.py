@@ -8,10 +8,14 @@ from __future__ import annotations
 import enum
 import time
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 import attrs
 
 from swarm.model import JobId, Refusal, RefusalCode
+
+#: The ``who`` of the pause of a job that was not imported whole.
+THE_IMPORT: Final = "the import"
 
 
 class Scope(enum.StrEnum):

@@ -6,13 +6,14 @@ These formats are accepted (see docs/migrating.md for examples):
 - scrapy-redis JSON, ``{"url": …, "meta": {…}}``, with an optional ``priority`` from 0 to 9;
 - JSON with ``urls``, as for ``POST /v1/tasks``, except that ``kind`` is optional.
 
-An optional ``id`` or ``task_id`` field identifies duplicates. The ``job``, ``owner`` and ``kept_key`` fields of a
-root's export are ignored. Anything else, including pickles and methods other than GET, is rejected with an explanation,
+An optional ``id`` or ``task_id`` field identifies duplicates. Of a root's export, only the unfinished tasks are
+read, without their jobs. Anything else, including pickles and methods other than GET, is rejected with an explanation,
 so that a producer's mistakes are visible.
 """
 
 from __future__ import annotations
 
+import codecs
 import json
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Any, Final
@@ -22,7 +23,8 @@ import msgspec
 from msgspec import Meta
 
 from swarm.errors import MalformedInput
-from swarm.wire import MAX_TASK_BYTES, KindText, NewTask, Request, Url, check_storable, decode
+from swarm.model import TERMINAL, Status
+from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, KindText, NewTask, Request, Url, check_storable, decode
 from swarm.wire.tasks import URL_KINDS
 
 __all__ = ["DEFAULT_KIND", "MAX_MESSAGE_BYTES", "Message", "parse_lines", "parse_message"]
@@ -45,6 +47,19 @@ class _UrlMessage(Request, frozen=True, kw_only=True):
     kind: KindText | None = None
     spec: dict[str, Any] = msgspec.field(default_factory=dict)
     method: str = "GET"
+
+
+class _ExportedState(msgspec.Struct, frozen=True):
+    job: msgspec.Raw
+    is_main: bool = True
+
+
+class _ExportedLine(msgspec.Struct, frozen=True):
+    """The fields that tell whether a line of a root's export is a task to run."""
+
+    kept_key: msgspec.Raw
+    status: Status
+    state: _ExportedState | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -70,6 +85,36 @@ def parse_message(raw: bytes, *, kind: str = DEFAULT_KIND) -> Message:
     Raises:
         MalformedInput: the message is not in an accepted format.
     """
+    if _is_history(raw):
+        raise MalformedInput("this line of an export is not a task to run; import jobs with swarm-root queue import")
+    return parse_task(raw, kind=kind)
+
+
+def _read_exported(raw: bytes) -> _ExportedLine | None:
+    if b'"kept_key"' not in raw or len(raw) > MAX_SUBMISSION_BYTES:
+        return None
+    try:
+        return decode(raw.removeprefix(codecs.BOM_UTF8), _ExportedLine)
+    except MalformedInput:  # it is parsed as any other message
+        return None
+
+
+def _is_history(raw: bytes) -> bool:
+    """Check whether a line is a finished task of a root's export, or repeats a task to carry more data."""
+    line = _read_exported(raw)
+    return line is not None and (line.status in TERMINAL or (line.state is not None and not line.state.is_main))
+
+
+def _remove_state(raw: bytes) -> bytes:
+    if _read_exported(raw) is None:
+        return raw
+    fields = decode(raw, dict[str, msgspec.Raw])
+    return msgspec.json.encode({name: value for name, value in fields.items() if name not in ("status", "state")})
+
+
+def parse_task(raw: bytes, *, kind: str = DEFAULT_KIND) -> Message:
+    """Parse a message like ``parse_message``, but accept every line of a root's export."""
+    raw = _remove_state(raw.removeprefix(codecs.BOM_UTF8))
     if len(raw) > MAX_MESSAGE_BYTES:
         raise MalformedInput(f"the message is {len(raw)} bytes long; at most {MAX_MESSAGE_BYTES} are allowed")
     if raw.startswith(PICKLE_PREFIX):
@@ -119,15 +164,15 @@ def _decode_utf8(raw: bytes) -> str:
 
 
 def parse_lines(lines: Iterable[bytes | str]) -> Iterator[Message]:
-    """Parse an export line by line, skipping blank lines.
+    """Parse an export line by line, skipping blank lines and finished tasks.
 
     Raises:
         MalformedInput: a line is not a valid task. The error includes the line number.
     """
     for number, line in enumerate(lines, 1):
         raw = line.encode() if isinstance(line, str) else line
-        if raw.strip():
+        if raw.removeprefix(codecs.BOM_UTF8).strip() and not _is_history(raw):
             try:
-                yield parse_message(raw)
+                yield parse_task(raw)
             except MalformedInput as exc:
                 raise MalformedInput(f"line {number}: {exc}") from exc

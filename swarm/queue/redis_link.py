@@ -29,7 +29,7 @@ SCHEMES: Final = frozenset({"redis", "rediss", "unix"})
 #: A round trip takes 0.1 ms locally, and 0.2 s across a continent.
 TIMEOUT_S: Final = 5.0
 #: The options of a ``rediss`` URL that name PEM files. They are passed to redis-py.
-_TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
+_TLS_FILES: Final[tuple[str, ...]] = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 
 T = TypeVar("T")
 

@@ -42,10 +42,12 @@ class AddressView(Response, frozen=True):
     reason: str | None = None
 
 
-#: Reserved values of ``FieldWarning.field`` that mark a whole run as bad: the site locked it out, or it lost its rows.
+#: Reserved values of ``FieldWarning.field`` that mark a whole run as bad: the site locked it out, it lost its rows, or
+#: an import brought only a part of it.
 ACCESS_LOST: Final = "_access"
 ROWS_LOST: Final = "_rows"
-RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST)
+PARTLY_IMPORTED: Final = "_import"
+RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST, PARTLY_IMPORTED)
 #: The value of ``SelectorRepair.field`` for the selector of the rows (``each``).
 ROW_SELECTOR: Final = "_each"
 

@@ -186,7 +186,7 @@ def change_rules(tx: Transaction, op: ChangeRules) -> tuple[int, str | None] | R
         if REQUEST_DIGEST_KEY in spec and request_of(tx, job.n, spec) is None:
             return Refusal(
                 RefusalCode.WRONG_STATUS,
-                "this crawl's headers and cookies were deleted when it finished; crawl again with the new rules, "
+                "a finished or imported crawl no longer has its headers and cookies; crawl again with the new rules, "
                 f"and add --since {op.job} to compare",
             )
     rules = msgspec.structs.replace(op.rules, since=load_rules(*rows[0])[0].since)

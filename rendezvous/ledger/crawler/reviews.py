@@ -10,7 +10,7 @@ from rendezvous.ledger.crawler.field_stats import INSERT_WARNING, StoredWarning
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.wire import RUN_WARNINGS
+from swarm.wire import ACCESS_LOST, ROWS_LOST
 
 REGISTER_RUN: Final = Sql("""
     INSERT INTO job_fields (job, run, counts) VALUES (:job, :run, :counts)
@@ -29,5 +29,5 @@ class SaveReview(Operation[None], frozen=True, kw_only=True):
 
 def save_review(tx: Transaction, op: SaveReview) -> None:
     tx.db.write(REGISTER_RUN, [{"job": op.job, "run": op.run, "counts": b""}])
-    tx.db.write(CLEAR_VERDICT, [{"job": op.job, "field": name} for name in RUN_WARNINGS])
+    tx.db.write(CLEAR_VERDICT, [{"job": op.job, "field": name} for name in (ACCESS_LOST, ROWS_LOST)])
     tx.db.write(INSERT_WARNING, [{**msgspec.structs.asdict(warning), "since": tx.now} for warning in op.warnings])

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -26,6 +27,8 @@ __all__ = ["MAX_PAGE_SIZE", "Reader", "ReadingDatabase", "parse_cursor"]
 
 #: The maximum number of rows per page.
 MAX_PAGE_SIZE: Final = 1_000
+#: Runs a query with keyword parameters, and yields its rows as named tuples.
+Select = Callable[..., Iterator[Any]]
 
 _compile: Final = functools.cache(Sql)
 
@@ -93,6 +96,37 @@ class ReadingDatabase:
         while rows := self.rows(sql, after=after, limit=MAX_PAGE_SIZE, **values):
             yield from rows
             after = rows[-1][0]
+
+    @contextlib.contextmanager
+    def open_snapshot(self) -> Iterator[Select]:
+        """Open a transaction whose queries all see the same state, and stream their rows in bounded memory."""
+        numbers = itertools.count()
+
+        def select(sql: str, **values: Any) -> Iterator[Any]:
+            statement = _compile(sql)
+            if self.is_postgres:
+                cursor = stack.enter_context(connection.cursor(f"snapshot_{next(numbers)}"))
+                cursor.execute(statement.postgres, values)
+            else:
+                cursor = stack.enter_context(contextlib.closing(connection.cursor()))
+                cursor.execute(statement.sqlite, statement.bound(values))
+            make_row = _row_factory(tuple(column[0] for column in cursor.description))
+            while rows := cursor.fetchmany(MAX_PAGE_SIZE):
+                yield from map(make_row, rows)
+
+        try:
+            with contextlib.ExitStack() as stack:
+                pooled = stack.enter_context(contextlib.closing(self._engine.raw_connection()))
+                connection: Any = pooled.driver_connection
+                stack.callback(connection.rollback)
+                if self.is_postgres:
+                    connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+                    connection.execute("SET LOCAL idle_in_transaction_session_timeout = 0")  # it blocks no writer
+                else:
+                    connection.execute("BEGIN")
+                yield select
+        except self._errors as exc:
+            raise unavailable(self._engine, exc) from exc
 
 
 class Reader:

@@ -12,6 +12,7 @@ import orjson
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from rendezvous.ledger.readers.lazy import LazyRunReader
+from rendezvous.policy.pauses import THE_IMPORT
 from swarm.content.task_names import name_result
 from swarm.formatting.forecast import Sample
 from swarm.formatting.ids import PART_OF_ID
@@ -77,6 +78,17 @@ class JobReader(LazyRunReader):
         """Return True if the job exists and belongs to ``owner``. An owner of None matches every job."""
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return row is not None and owner in (None, row.owner)
+
+    def find_oldest_job(self, jobs: list[JobId]) -> JobId | None:
+        """Return the oldest of those of some jobs that exist."""
+        sql = "SELECT n, id FROM jobs WHERE id IN (SELECT value FROM json_each(:jobs))"
+        return next((row.id for row in sorted(self._database.rows(sql, jobs=jobs))), None)
+
+    def find_import_pause(self, job: JobId) -> str | None:
+        """Return the reason that an import has paused a job, if it has."""
+        sql = "SELECT why FROM pauses WHERE scope = 'job' AND name = :job AND who = :who AND resumed_to IS NULL"
+        row = self._database.row(sql, job=job, who=THE_IMPORT)
+        return None if row is None else row.why
 
     def list_ended_jobs(self, jobs: Iterable[JobId]) -> list[JobId]:
         """Return those of some jobs that are done, that their programs have abandoned, or that do not exist."""

@@ -102,6 +102,12 @@ def _choose_statement(transition: Transition, source: Status) -> Sql:
     return _WRITTEN_BY.get(transition, PUT)
 
 
+def _moves_money(transition: Transition, target: Status) -> bool:
+    if transition is Transition.SUBMIT:
+        return target not in TERMINAL  # a task that is imported as finished was settled by its former root
+    return target in TERMINAL or transition is Transition.REPLAY
+
+
 @functools.cache
 def _insert_events(transition: Transition, source: Status | None, target: Status, actor: Actor) -> Sql:
     """Build the statement that appends events of one type. Inlining the constant columns halves the cost per event."""
@@ -334,6 +340,8 @@ class Transaction:
     def add(self, row: TaskRow) -> None:
         """Count a new task and record its first event. The caller inserts its row."""
         self._adjust_count(row.job, row.status, 1)
+        if row.result_bytes:  # it was imported with its result
+            self._result_bytes[row.job, row.status] += row.result_bytes
         self.adjust_queue(row.lane, tasks=1, ready=row.status is Status.PENDING)
         self._append_event(row, Transition.SUBMIT, None, Actor.REQUESTER)
 
@@ -441,7 +449,7 @@ class Transaction:
                 requires=requirements.requires,
             )
         )
-        if row.reward_wei != "0" and (status in TERMINAL or transition in (Transition.SUBMIT, Transition.REPLAY)):
+        if row.reward_wei != "0" and _moves_money(transition, status):
             # The refund for a cancelled task waits in case a result is still in flight.
             lease_until = row.lease_until if transition is Transition.CANCEL else None
             self._paid_transitions.append(PaidTransition(row, transition, status, lease_until))

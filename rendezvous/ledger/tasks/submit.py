@@ -10,7 +10,7 @@ import functools
 import hashlib
 from binascii import b2a_base64
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_body, encode_requirements
 from rendezvous.ledger.state.storage_limits import find_limit
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
 from rendezvous.policy.claim_limits import read_max_per_worker
@@ -31,7 +32,7 @@ from rendezvous.policy.families import choose_rules
 from rendezvous.policy.order import rank
 from rendezvous.policy.resources import read_resources
 from swarm.content.calls import CODE_KIND, name_function, read_bundle
-from swarm.model import JobId, Refusal, RefusalCode, Settle, Status, TaskId
+from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
 
@@ -74,7 +75,7 @@ INSERT_TASKS: Final = Sql("""
     INSERT INTO tasks (seq, id, job, priority, reward_wei, max_attempts, max_run_s, created_at, expires_at, status,
         lane, fence, wake_at, attempts, funding_generation, events, last_event, rank)
     VALUES (:seq, :id, :job, :priority, :reward_wei, :max_attempts, :max_run_s, :created_at, :expires_at, :status,
-        :lane, 0, :wake_at, 0, 1, 1, :last_event, :rank)
+        :lane, 0, :wake_at, 0, :funding_generation, 1, :last_event, :rank)
 """)
 INSERT_BODIES: Final = Sql("""
     INSERT INTO task_bodies (seq, body, dedupe, dedupe_ttl_s) VALUES (:seq, :body, :dedupe, :dedupe_ttl_s)
@@ -109,6 +110,15 @@ class _NewTask(msgspec.Struct, gc=False):
     job: Job
     digest: str
     seq: int
+    #: Set if it is imported as finished.
+    outcome: Status | None = None
+    result_bytes: int | None = None
+
+    @property
+    def status(self) -> Status:
+        if self.outcome is not None:
+            return self.outcome
+        return Status.WAITING if self.task.not_before_s > 0 else Status.PENDING
 
 
 def jobs_by_id(tx: Transaction, ids: Iterable[JobId]) -> dict[JobId, Job]:
@@ -186,14 +196,8 @@ def take_key(tx: Transaction, digest: str, seq: int) -> None:
 def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusal]:
     """Process a batch of submissions, and return the result of each."""
     ops = [_match_former_keys(tx, op) for op in ops]
-    repeated: dict[int, int] = {}  # idempotency keys that repeat within this batch
-    first_by_key: dict[tuple[str, str], int] = {}
-    for index, op in enumerate(ops):
-        if op.idempotency_key is not None:
-            first = first_by_key.setdefault((op.owner, op.idempotency_key), index)
-            if first != index:
-                repeated[index] = first
-    responses = stored_responses(tx, {index: ops[index] for index in first_by_key.values()})
+    firsts, repeated = _group_by_idempotency_key(ops)
+    responses = stored_responses(tx, firsts)
     responses = _check_storage(tx, ops) | _check_code(tx, ops) | responses  # a repeated submission keeps its response
     fresh = [index for index in range(len(ops)) if index not in responses and index not in repeated]
     unpaid = {index: ops[index] for index in fresh if not _is_paid(ops[index])}
@@ -210,6 +214,18 @@ def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusa
     return [responses[index] for index in range(len(ops))]
 
 
+def _group_by_idempotency_key(ops: Sequence[Submit]) -> tuple[dict[int, Submit], dict[int, int]]:
+    """Return the first submission with each key by index, and for each later one the index of the first."""
+    repeated: dict[int, int] = {}
+    first_by_key: dict[tuple[str, str], int] = {}
+    for index, op in enumerate(ops):
+        if op.idempotency_key is not None:
+            first = first_by_key.setdefault((op.owner, op.idempotency_key), index)
+            if first != index:
+                repeated[index] = first
+    return {index: ops[index] for index in first_by_key.values()}, repeated
+
+
 def _check_storage(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitResult | Refusal]:
     """Reject the submissions of owners that have reached their storage limits."""
     limits = {owner: find_limit(tx, owner) for owner in {op.owner for op in ops}}
@@ -221,9 +237,9 @@ def _check_storage(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitRe
     return refusals
 
 
-def _check_code(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitResult | Refusal]:
+def _check_code(tx: Transaction, ops: Sequence[Submit]) -> dict[int, Refusal]:
     """Reject the submissions that bring code without the operator's permission, or in a task that is not a call."""
-    refusals: dict[int, SubmitResult | Refusal] = {}
+    refusals: dict[int, Refusal] = {}
     for index, op in enumerate(ops):
         tasks = [task for task in op.tasks if task.kind == CODE_KIND]
         if not tasks:
@@ -305,6 +321,32 @@ def _insert(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResul
     tx.db.write_together(rows)
     reserve_new_tasks(tx, [item.task.id for item in new_tasks])
     return responses
+
+
+def check_tasks(tx: Transaction, job: Job, tasks: tuple[PreparedTask, ...]) -> Refusal | None:
+    """Reject tasks of a kind that the job's owner could not submit to it."""
+    op = Submit(owner=job.owner, job=job.id, job_named=True, name=None, tasks=tasks)
+    return _check_job(op, job) or _check_code(tx, [op]).get(0)
+
+
+def insert_imported(
+    tx: Transaction, job: Job, tasks: Sequence[tuple[PreparedTask, Status, int | None]], held_keys: Container[str]
+) -> list[int]:
+    """Insert tasks, each with its status and the size of its result, and return their numbers."""
+    new_tasks = []
+    for task, status, result_bytes in tasks:
+        item = _NewTask(0, task, job, _digest_of(job.owner, task), tx.next("task"))
+        if status in TERMINAL:
+            item.outcome = status
+            item.result_bytes = result_bytes
+        new_tasks.append(item)
+    # Among tasks with the same key, the last one that has not given it up takes it.
+    claimants = sorted(new_tasks, key=lambda item: item.outcome not in (Status.FAILED, Status.CANCELLED))
+    rows: _Rows = defaultdict(list)
+    rows[TAKE_KEYS] = list({item.digest: item.seq for item in claimants if item.digest not in held_keys}.items())
+    _create_tasks(tx, new_tasks, rows)
+    tx.db.write_together(rows)
+    return [item.seq for item in new_tasks]
 
 
 def _resolve_jobs(
@@ -423,7 +465,9 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             max_run_s=task.max_run_s,
             created_at=tx.now,
             expires_at=tx.now + task.expires_in_s,
-            status=Status.WAITING if task.not_before_s > 0 else Status.PENDING,
+            status=item.status,
+            result_bytes=item.result_bytes,
+            funding_generation=choose_generation(tx, job.n, task),
             lane=queues[queue_job][key, host],
             wake_at=tx.now + task.not_before_s if task.not_before_s > 0 else None,
             job_id=job.id,

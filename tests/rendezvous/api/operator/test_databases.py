@@ -21,7 +21,7 @@ async def test_operator_actions_work_on_either_database(tmp_path: Path, database
         async def act(what: str, **body: Any) -> Any:
             return (await operator.post(f"/v1/admin/{what}", {"why": WHY, **body})).data
 
-        first, second, third = await api.submit(carol, 3)
+        _, second, third = await api.submit(carol, 3)
         await act("pause")
         assert "grants" not in await alice.poll(want=1)
         await act("resume")
@@ -38,8 +38,8 @@ async def test_operator_actions_work_on_either_database(tmp_path: Path, database
         queue = (await operator.get("/v1/queue")).data
         assert (queue["pending"], queue["active"], queue["hosts"]) == (1, 1, [{"host": "h0.example", "ready": 1}])
         exported = (await operator.get("/v1/queue/export")).body
-        assert [json.loads(line)["id"] for line in exported.splitlines()] == [first]
-        assert (await operator.post("/v1/queue/import", exported)).data["duplicates"] == 1
+        assert [json.loads(line)["status"] for line in exported.splitlines()] == ["pending", "active", "failed"]
+        assert (await operator.post("/v1/queue/import", exported)).data["duplicates"] == 3
 
         revoked = await act("revoke", owner=alice.address)
         assert (revoked["keys"], revoked["requeued"]) == (1, 1)

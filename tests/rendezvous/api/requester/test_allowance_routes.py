@@ -169,8 +169,8 @@ OTHER_ROUTES = """
 
 
 @contextlib.asynccontextmanager
-async def paid_api(tmp_path: Path) -> AsyncIterator[ApiHarness]:
-    async with running_api(tmp_path) as api:
+async def paid_api(tmp_path: Path, **settings: Any) -> AsyncIterator[ApiHarness]:
+    async with running_api(tmp_path, **settings) as api:
         ethereum = EthereumSettings(network="test", chain_id=1, contract=ADDRESS, payer=ADDRESS)
         api.server.publisher.charter = attrs.evolve(api.server.publisher.charter, ethereum=ethereum)
         yield api

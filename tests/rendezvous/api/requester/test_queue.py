@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import codecs
+import io
 import json
 from pathlib import Path
 from typing import Any
 
+import pytest
+
+from rendezvous.commands.queue_files import read_lines
 from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
@@ -41,7 +46,7 @@ async def test_import_preserves_owners_and_jobs(tmp_path: Path) -> None:
         lines = await _export(old)
     async with running_api(tmp_path / "new") as new:
         result = (await new.operator.post("/v1/queue/import", _to_jsonl(lines))).data
-        assert result == {"created": 3, "duplicates": 0, "refused": 0}
+        assert result == {"created": 3, "duplicates": 0, "refused": 0, "jobs": {line["job"]: "" for line in lines}}
         carol = await new.requester("carol")
         (job,) = (await carol.get("/v1/jobs")).data["items"]
         assert (job["id"], job["total"]) == (lines[0]["job"], 2)
@@ -49,7 +54,7 @@ async def test_import_preserves_owners_and_jobs(tmp_path: Path) -> None:
         for item in (*lines, *again):
             assert 4_000.0 < item.pop("expires_in_s") <= 604_800.0
             assert 590.0 < item.pop("not_before_s", 600.0) <= 600.0
-            item.pop("id")
+            item.pop("state")
         assert again == lines
 
 
@@ -65,6 +70,25 @@ async def test_import_is_idempotent(tmp_path: Path) -> None:
         assert (await new.operator.post("/v1/queue/import", body)).data["created"] == 3
         again = (await new.operator.post("/v1/queue/import", body)).data
         assert (again["created"], again["duplicates"]) == (0, 3)
+
+
+async def test_task_file_finds_its_job_again(tmp_path: Path) -> None:
+    first, second, other = (
+        {"id": name, "kind": "noop", "urls": [f"http://{name[0]}.example/"]} for name in ("a", "b", "b2")
+    )
+    async with running_api(tmp_path) as api:
+        started = (await api.operator.post("/v1/queue/import", b"{\n" + _to_jsonl([second]))).data
+        corrected = (await api.operator.post("/v1/queue/import", codecs.BOM_UTF8 + _to_jsonl([first, second]))).data
+        assert corrected == {"created": 1, "duplicates": 1, "refused": 0, "job": started["job"]}
+        later_part = await api.operator.post(f"/v1/queue/import?job={started['job']}", _to_jsonl([first]))
+        assert later_part.data["duplicates"] == 1
+        assert (await api.operator.post("/v1/queue/import", _to_jsonl([other]))).data["created"] == 1
+        assert [job["total"] for job in (await api.operator.get("/v1/jobs")).data["items"]] == [1, 2]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_command_reads_files_as_editors_save_them(encoding: str) -> None:
+    assert list(read_lines(io.BytesIO("é\r\nb\rc".encode(encoding)))) == ["é\n".encode(), b"b\n", b"c\n"]
 
 
 async def test_invalid_lines_are_reported_and_skipped(tmp_path: Path) -> None:

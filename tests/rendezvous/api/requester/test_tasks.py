@@ -281,7 +281,8 @@ async def test_exported_tasks_can_be_resubmitted(tmp_path: Path) -> None:
         assert {row.pop("owner") for row in rows} == {"carol"}
         assert len({row.pop("job") for row in rows}) == 1
         assert len({row.pop("id") for row in rows}) == 3
-        assert all(row.pop("kept_key") for row in rows)  # only the import endpoint accepts this field
+        for name in ("kept_key", "status", "state"):  # only the import endpoint accepts these fields
+            assert all(row.pop(name) for row in rows)
         assert (await carol.post("/v1/tasks", {"tasks": rows})).status == 200
 
 

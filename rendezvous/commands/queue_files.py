@@ -1,0 +1,92 @@
+"""The reading of queue exports for ``swarm-root queue``."""
+
+from __future__ import annotations
+
+import codecs
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from typing import BinaryIO, Final
+
+import msgspec
+
+from rendezvous.ledger.transfer.format import JobState, describe_omissions
+from rendezvous.policy.pauses import THE_IMPORT
+from swarm.errors import ConfigurationError
+from swarm.formatting.counts import number_of
+from swarm.model import JobId, Status
+
+__all__: list[str] = []
+
+_CHUNK_BYTES: Final = 64 * 1024
+
+
+class _State(msgspec.Struct):
+    job: JobState
+    is_main: bool = True
+    lost_blocks: int = 0
+
+
+class _Line(msgspec.Struct):
+    job: JobId
+    status: str = Status.PENDING
+    state: _State | None = None
+
+
+def split_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines of a stream, each with a line feed."""
+    rest = b""
+    for chunk in filter(None, chunks):
+        *lines, rest = (rest + chunk).splitlines(keepends=True)
+        yield from (line.rstrip(b"\r\n") + b"\n" for line in lines)
+    if rest:
+        yield rest.rstrip(b"\r\n") + b"\n"
+
+
+def read_lines(file: BinaryIO) -> Iterator[bytes]:
+    """Yield a file's lines in UTF-8. PowerShell redirects output as UTF-16."""
+    start = file.read(len(codecs.BOM_UTF8)).removeprefix(codecs.BOM_UTF8)
+    chunks: Iterable[bytes] = chain([start], iter(lambda: file.read(_CHUNK_BYTES), b""))
+    if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        chunks = (text.encode() for text in codecs.iterdecode(chunks, "utf-16"))
+    try:
+        yield from split_lines(chunks)
+    except UnicodeDecodeError as exc:
+        raise ConfigurationError("the file is truncated or not valid UTF-16", hint="copy or export it again") from exc
+
+
+class ExportSummary:
+    """The parts of its jobs that an export does not carry."""
+
+    def __init__(self) -> None:
+        self._omitted: dict[JobId, str] = {}
+        self._lost_blocks: Counter[JobId] = Counter()
+        self._running = 0
+        self._is_earlier = False
+
+    def add(self, raw: bytes) -> None:
+        line = msgspec.json.decode(raw, type=_Line)
+        if line.state is None:
+            self._is_earlier = True
+            return
+        if line.state.job.omitted:
+            self._omitted[line.job] = describe_omissions(line.state.job.omitted)
+        elif (pause := line.state.job.pause) and pause.who == THE_IMPORT:
+            self._omitted[line.job] = pause.why
+        if line.state.lost_blocks:
+            self._lost_blocks[line.job] += line.state.lost_blocks
+        if line.status == Status.ACTIVE and line.state.is_main:
+            self._running += 1
+
+    def list_warnings(self) -> Iterator[str]:
+        if self._is_earlier:
+            yield "this root exports no job settings or finished tasks; upgrade it to export whole jobs"
+        for job, cause in self._omitted.items():
+            yield f"job {job} will be imported paused: {cause}"
+        for job, count in self._lost_blocks.items():
+            yield f"job {job} will be imported paused: the store has lost {number_of(count, 'block')} of it"
+        if self._running:
+            yield (
+                f"{number_of(self._running, 'running task')} would run on both roots; "
+                "use swarm-root pause, wait until no task is active, and export again"
+            )

@@ -1,0 +1,168 @@
+"""The reading of jobs for an export.
+
+Each job is read in one transaction. Otherwise a page could be exported as finished, without the links that it added.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Generator, Iterator
+from operator import attrgetter
+from typing import Any, Final, NamedTuple, TypeVar
+
+import orjson
+
+from rendezvous.ledger.db.reading import Reader, Select
+from rendezvous.ledger.models.views import export_task, unpack
+from rendezvous.ledger.transfer.format import (
+    BULK_ROWS,
+    SIZE_QUERIES,
+    BulkRow,
+    CrawlRow,
+    JobRow,
+    JobState,
+    Omission,
+    PauseRow,
+    Progress,
+    RepairRow,
+    Row,
+    State,
+    WarningRow,
+)
+from swarm.wire.tasks import MAX_EXPIRY_S
+
+__all__: list[str] = []
+
+_RowT = TypeVar("_RowT", bound=Row)
+
+_UNFINISHED_JOBS: Final = """
+    SELECT n, rules FROM jobs LEFT JOIN crawls ON crawls.job = n
+    WHERE n > :after AND (is_open = 1 OR asked_to IS NOT NULL OR EXISTS (
+        SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status IN ('pending', 'waiting', 'active')))
+    ORDER BY n LIMIT :limit
+"""
+_JOB_NUMBER: Final = "SELECT n FROM jobs WHERE id = :id"
+_LAST_CHANGE: Final = "SELECT coalesce(max(changed_at), 0) FROM job_counts WHERE job = :job"
+_TASKS: Final = """
+    SELECT tasks.*, jobs.id AS job_id, owner, demands.key, body, dedupe, dedupe_ttl_s, report FROM tasks
+    JOIN task_bodies ON task_bodies.seq = tasks.seq JOIN jobs ON jobs.n = tasks.job
+    JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
+    WHERE tasks.job = :job ORDER BY tasks.seq
+"""
+_ARCHIVED: Final = "SELECT record FROM archive WHERE job = :job ORDER BY seq"
+_REPAIRED: Final = "SELECT original, result FROM repaired_results WHERE job = :job"
+_BUDGET: Final = "SELECT owner, budget_wei, extra_wei, spent_wei FROM budgets WHERE job = :job"
+#: The charges that no worker has earned: those of unfinished tasks, and those whose refunds are not final yet.
+_UNEARNED: Final = """
+    SELECT amount_wei, count(*) FROM tasks JOIN charges ON charges.task = tasks.id AND charges.job = tasks.job
+    WHERE tasks.job = :job AND returned_at IS NULL AND (
+        status IN ('pending', 'waiting', 'active') AND generation = funding_generation
+        OR EXISTS (SELECT 1 FROM intents
+            WHERE slot = 'settle' AND key = charges.task || ':' || charges.generation AND kind = 'fail')
+        OR EXISTS (SELECT 1 FROM held_payments AS held
+            WHERE held.task = charges.task AND held.generation = charges.generation AND held.result IS NULL))
+    GROUP BY amount_wei
+"""
+_OMISSIONS: Final = {
+    Omission.REQUEST: "SELECT 1 FROM job_requests WHERE job = :job LIMIT 1",
+    Omission.COOKIES: "SELECT 1 FROM job_cookies WHERE job = :job AND digest = '' LIMIT 1",
+    Omission.SCHEDULE: "SELECT 1 FROM schedule_runs WHERE job = :job LIMIT 1",
+    Omission.UNSUBMITTED: """
+        SELECT 1 FROM schedules WHERE job = :job AND part IS NOT NULL
+        UNION ALL SELECT 1 FROM deliveries WHERE job = :job AND is_truncated = 1
+    """,
+    Omission.PROGRAM: "SELECT 1 FROM jobs WHERE n = :job AND is_open = 1",
+    Omission.PREPAID: """
+        SELECT 1 FROM recovered_payments AS paid WHERE job = (SELECT id FROM jobs WHERE n = :job) AND NOT EXISTS (
+            SELECT 1 FROM tasks WHERE id = paid.task AND status IN ('completed', 'failed', 'cancelled')) LIMIT 1
+    """,
+}
+
+
+class ExportedTask(NamedTuple):
+    """A line of an export, still without blocks and rows."""
+
+    fields: dict[str, Any]
+    state: State
+
+
+def read_jobs(reader: Reader, *, now: float) -> Generator[ExportedTask | BulkRow]:
+    """Yield the tasks and then the other rows of each unfinished job, and of the baseline that it needs."""
+    database = reader._database
+    unfinished: set[int] = set()
+    baselines: set[int] = set()
+    for number, rules in database.scan(_UNFINISHED_JOBS, after=0):
+        unfinished.add(number)
+        if since := orjson.loads(rules or "{}").get("since"):
+            baselines.update(row.n for row in database.rows(_JOB_NUMBER, id=since))
+    for job in sorted(unfinished | baselines):
+        with database.open_snapshot() as select:
+            if state := _read_job(select, job, is_unfinished=job in unfinished):
+                yield from _read_tasks(select, job, state, now)
+                for row_type in BULK_ROWS:
+                    yield from (row_type(*row) for row in select(row_type.build_query(), job=job))
+
+
+def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | None:
+    def read_rows(row_type: type[_RowT]) -> tuple[_RowT, ...]:
+        return tuple(row_type(*row) for row in select(row_type.build_query(), job=job))
+
+    sizes = {table: size for table, sql in SIZE_QUERIES.items() for (size,) in select(sql, job=job) if size}
+    if "tasks" not in sizes:  # it is empty, or has just been deleted
+        return None
+    ((changed_at,),) = select(_LAST_CHANGE, job=job)
+    crawl = next(iter(read_rows(CrawlRow)), None)
+    budget_wei, has_allowance = _read_budget(select, job)
+    baseline = None
+    omitted = []
+    if is_unfinished:
+        omitted = [omission for omission, sql in _OMISSIONS.items() if list(select(sql, job=job))]
+        if crawl and list(select(_JOB_NUMBER, id=crawl.since)):
+            baseline = crawl.since
+    return JobState(
+        changed_at=changed_at,
+        settings=read_rows(JobRow)[0],
+        sizes=sizes,
+        crawl=crawl,
+        warnings=read_rows(WarningRow),
+        repairs=read_rows(RepairRow),
+        pause=next(iter(read_rows(PauseRow)), None),
+        budget_wei=budget_wei,
+        has_allowance=has_allowance,
+        baseline=baseline,
+        omitted=tuple(omitted),
+    )
+
+
+def _read_budget(select: Select, job: int) -> tuple[str | None, bool]:
+    """Return the remaining budget, if there is one, and whether an allowance applies."""
+    rows = list(select(_BUDGET, job=job))
+    if not rows:
+        return None, False
+    (budget,) = rows
+    if budget.budget_wei is None:
+        return None, budget.owner is not None
+    earned_wei = int(budget.spent_wei) - sum(int(amount) * count for amount, count in select(_UNEARNED, job=job))
+    left_wei = int(budget.budget_wei) + int(budget.extra_wei or 0) - earned_wei
+    return str(max(0, left_wei)), budget.owner is not None
+
+
+def _read_tasks(select: Select, job: int, job_state: JobState, now: float) -> Iterator[ExportedTask]:
+    repaired = dict(select(_REPAIRED, job=job))
+    archived = (unpack(row.record)[0] for row in select(_ARCHIVED, job=job))
+    for row in heapq.merge(archived, select(_TASKS, job=job), key=attrgetter("seq")):
+        fields = export_task(row, now=now) | {"status": row.status}
+        fields["expires_in_s"] = min(fields["expires_in_s"], MAX_EXPIRY_S)  # a replay extends the lifetime
+        body = orjson.loads(row.body)
+        state = State(
+            job=job_state,
+            # Archive records lack some columns.
+            progress=Progress(
+                **{name: getattr(row, name) for name in Progress.__struct_fields__ if hasattr(row, name)}
+            ),
+            trusts_rows=body.get("trusts_rows", False),
+            is_isolated=body.get("is_isolated", False),
+            report=getattr(row, "report", None),
+            repaired=repaired.get(row.result),
+        )
+        yield ExportedTask(fields, state)

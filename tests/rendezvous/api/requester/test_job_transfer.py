@@ -1,0 +1,223 @@
+"""Tests for moving half-finished jobs between roots. ``tests/acceptance/test_export.py`` does so with real workers."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pytest_asyncio
+
+from rendezvous.commands.queue_files import ExportSummary
+from rendezvous.ledger.code_senders import AllowCode
+from rendezvous.ledger.jobs.deletion import FinishDeletion, PurgeJob
+from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.ops import ArchiveTasks
+from rendezvous.ledger.state.storage_limits import SetStorageLimit
+from swarm.content.calls import CODE_KIND
+from swarm.content.cid import LEAF_BYTES, raw_cid
+from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.errors import MalformedInput
+from swarm.queue.messages import parse_lines, parse_message
+from tests.rendezvous.api.requester.test_allowance_routes import REWARD, paid_api
+from tests.rendezvous.api_harness import ApiHarness, Caller
+
+Line = dict[str, Any]
+
+
+@pytest_asyncio.fixture
+async def old(tmp_path: Path) -> AsyncIterator[ApiHarness]:
+    async with paid_api(tmp_path / "old") as api:
+        yield api
+
+
+@pytest_asyncio.fixture
+async def new(tmp_path: Path) -> AsyncIterator[ApiHarness]:
+    async with paid_api(tmp_path / "new") as api:
+        yield api
+
+
+async def export(api: ApiHarness) -> list[Line]:
+    return [json.loads(line) for line in (await api.operator.get("/v1/queue/export")).body.splitlines()]
+
+
+async def load(api: ApiHarness, lines: list[Line]) -> Any:
+    return (await api.operator.post("/v1/queue/import", "\n".join(map(json.dumps, lines)).encode())).data
+
+
+async def start(caller: Caller, reward_wei: int = 0, **options: Any) -> str:
+    tasks = [{"kind": "noop", "urls": [f"http://h{n}.example/"], "reward_wei": str(reward_wei)} for n in range(4)]
+    return (await caller.post("/v1/tasks", {"tasks": tasks, **options})).data["job"]
+
+
+async def work(api: ApiHarness, want: int = 8, files: tuple[bytes, ...] = (b"page",)) -> int:
+    """Complete tasks, and return their number."""
+    await api.server.store.put_many([(raw_cid(data), data) for data in files])
+    refs = tuple(ContentRef(raw_cid(data), len(data)) for data in files)
+    worker = await api.worker(f"worker-{len(list(api.server.fleet.live()))}")
+    grants = (await worker.poll(want=want)).get("grants", ())
+    for grant in grants:
+        outcome = UrlOutcome(url=grant["task"]["urls"][0], status=200, body=refs[0], attachments=refs[1:])
+        await worker.poll(done=[worker.done(grant, outcomes=(outcome,))])
+    return len(grants)
+
+
+async def read(api: ApiHarness, job: str, part: str = "") -> Any:
+    return (await api.operator.get(f"/v1/jobs/{job}{part}")).data
+
+
+async def test_paid_job_keeps_its_results_and_its_remaining_budget(
+    old: ApiHarness, tmp_path: Path, database: str
+) -> None:
+    await old.server.ledger.call(SetAllowance(owner="carol", amount_wei=10 * REWARD))
+    job = await start(await old.requester("carol"), REWARD, name="prices", budget_wei=str(6 * REWARD))
+    await work(old, 1)
+    await old.operator.post("/v1/admin/fail", {"tasks": [(await export(old))[-1]["id"]], "why": "a test"})
+    await (await old.worker("busy")).poll(want=1)
+    lines = await export(old)
+    assert [line["status"] for line in lines] == ["completed", "active", "pending", "failed"]
+
+    async with paid_api(tmp_path / "new", ledger=database) as new:
+        assert (await load(new, lines))["faults"][0]["code"] == "allowance_exceeded"  # although carol has no key here
+        await new.server.ledger.call(SetAllowance(owner="carol", amount_wei=2 * REWARD))
+        assert await load(new, lines) == {"created": 4, "duplicates": 0, "refused": 0, "jobs": {job: ""}}
+        assert (await load(new, lines))["duplicates"] == 4
+
+        before, after = await read(old, job), await read(new, job)
+        assert [(await read(api, job, "/cost"))["left_wei"] for api in (old, new)] == [str(3 * REWARD)] * 2
+        assert (after["name"], after["size_bytes"]) == ("prices", before["size_bytes"])
+        assert (await read(new, job, "/completions"))["items"] == (await read(old, job, "/completions"))["items"]
+        assert (await export(new))[0]["state"]["job"]["budget_wei"] == str(5 * REWARD)
+        assert await work(new) == 2
+
+
+async def test_deleted_paid_job_can_be_replaced_by_a_later_export(old: ApiHarness, new: ApiHarness) -> None:
+    job = await start(old.operator, REWARD, budget_wei=str(4 * REWARD))
+    await load(new, await export(old))
+    await work(old, 1)
+    later = await export(old)
+    assert "swarm rm" in (await load(new, later))["faults"][0]["message"]
+
+    await new.operator.post(f"/v1/jobs/{job}/cancel")
+    assert (await new.operator.call("DELETE", f"/v1/jobs/{job}")).status < 400
+    while await new.server.ledger.call(PurgeJob(job=1)):
+        pass
+    await new.server.ledger.call(FinishDeletion(jobs=(1,)))
+
+    assert (await load(new, later))["created"] == 4
+    assert (await read(new, job, "/cost"))["left_wei"] == "0"
+
+
+async def test_large_archived_result_arrives_line_by_line(old: ApiHarness, new: ApiHarness) -> None:
+    files = tuple(random.Random(seed).randbytes(LEAF_BYTES) for seed in range(3))
+    job = await start(old.operator)
+    await work(old, 1, files)
+    ledger, later = old.server.ledger, old.server.wall() + 1e7
+    records, _ = ledger.reader.records_before(later, now=later, after=0)
+    assert await ledger.call(ArchiveTasks(tasks=tuple(records), ended_before=later, records=tuple(records.values())))
+    lines = await export(old)
+    assert len(list(parse_lines(map(json.dumps, lines)))) == 3
+    with pytest.raises(MalformedInput, match="not a task to run"):
+        parse_message(json.dumps(lines[0]).encode())
+
+    assert (await load(new, lines[2:]))["faults"][0]["code"] == "not_found"
+    assert await work(new) == 0
+    for line in lines:
+        assert (await load(new, [line]))["refused"] == 0
+
+    assert [await new.server.store.get(raw_cid(data)) for data in files] == list(files)
+    assert await work(new) == 3
+    assert "warnings" not in await read(new, job)
+
+    await old.server.store.delete(raw_cid(files[0]))
+    assert sum(line["state"].get("lost_blocks", 0) for line in await export(old)) == 1
+
+
+@pytest.mark.parametrize("is_earlier", [False, True], ids=["filtered", "earlier"])
+async def test_job_without_its_finished_tasks_is_never_complete(
+    old: ApiHarness, new: ApiHarness, is_earlier: bool
+) -> None:
+    job = await start(old.operator, REWARD)
+    await work(old, 1)
+    lines = (await export(old))[1:]
+    if is_earlier:
+        lines, _ = old.server.ledger.reader.export_pending(0, now=old.server.wall())
+    cause = "without a budget" if is_earlier else "only part of the job"
+
+    assert cause in (await load(new, lines))["jobs"][job]
+    assert cause in (await read(new, job))["stalls"][0]["message"]
+    assert await work(new) == 0
+
+    await new.operator.post(f"/v1/jobs/{job}/resume")
+    assert (await load(new, lines))["duplicates"] == 3
+    assert await work(new) == 3
+    assert "bad_run" in [finding["code"] for finding in (await read(new, job, "/report"))["findings"]]
+    assert (await new.operator.post(f"/v1/jobs/{job}/fields", {"fields": ["_import"], "how": "accepted"})).data
+    assert "warnings" not in await read(new, job)
+
+
+async def test_pauses_and_settings_are_kept_and_omissions_are_named(old: ApiHarness, new: ApiHarness) -> None:
+    carol = await old.requester("carol")
+    paused = await start(carol, trusted_only=True, acceptance="spot-check", settle="channel")
+    await carol.post(f"/v1/jobs/{paused}/pause")
+    schedule = {"name": "daily", "cron": "0 0 1 1 *", "submission": {"tasks": [{"kind": "noop"}]}}
+    await carol.post("/v1/schedules", schedule)
+    await carol.post("/v1/schedules/daily/run")
+    await start(carol, request={"cookies": {"session": "s3cret"}})
+    await start(carol, job=(await carol.post("/v1/jobs", {})).data["id"])
+    lines, summary = await export(old), ExportSummary()
+    for line in lines:
+        summary.add(json.dumps(line).encode())
+
+    causes = (await load(new, lines))["jobs"]
+
+    assert causes.pop(paused).startswith("paused by carol")
+    for words, *messages in zip(
+        ("schedule", "cookies", "program"), summary.list_warnings(), causes.values(), strict=True
+    ):
+        assert all(words in message for message in messages)
+    assert await read(new, paused) == await read(old, paused)
+    assert await work(new) == 0
+    assert (await (await new.requester("carol")).post(f"/v1/jobs/{paused}/resume")).status == 200
+
+
+async def test_code_and_inputs_need_the_rights_of_a_submission(old: ApiHarness, new: ApiHarness) -> None:
+    await old.server.ledger.call(AllowCode(owner="operator", who="operator"))
+    job = (await old.operator.post("/v1/tasks", {"tasks": [{"kind": CODE_KIND}]})).data["job"]
+    data = b"private input"
+    cid = raw_cid(data)
+    await old.server.inputs.add(job, "operator", None, [(cid, data)])
+    lines = await export(old)
+
+    await new.server.ledger.call(SetStorageLimit(owner="operator", limit_bytes=5))
+    assert (await load(new, lines))["faults"][0]["code"] == "storage_limit_exceeded"
+    await new.server.ledger.call(SetStorageLimit(owner="operator", limit_bytes=None))
+    assert (await load(new, lines))["faults"][0]["code"] == "forbidden"
+    await new.server.ledger.call(AllowCode(owner="operator", who="operator"))
+    assert (await load(new, lines))["jobs"] == {job: ""}
+
+    assert await new.server.inputs.read_small(job, [cid], 100) == {cid: data}
+    assert await new.server.store.get(cid) is None  # only its encrypted form is stored
+
+
+async def test_edited_lines_give_no_access_to_another_owners_job(old: ApiHarness) -> None:
+    job = await start(await old.requester("carol"))
+    await work(old, 1)
+    done, pending, *_ = await export(old)
+    other, third = (f"00000000-0000-7000-8000-00000000000{n}" for n in (1, 2))
+    rules = json.dumps({"start": ["http://a.example/"], "since": job})
+    pending["state"]["job"]["crawl"] = {"rules": rules, "reached": "[]", "pages": 1, "left_out": "{}"}
+    for line, message in (
+        (done, "another owner"),
+        (done | {"job": other}, "another job"),
+        (done | {"job": other, "id": other}, "another task"),
+        (done | {"job": other, "id": other, "state": done["state"] | {"blocks": {}}}, "lacks a part"),
+        (done | {"state": None}, "needs its `state`"),
+        (pending | {"job": third, "id": third}, "baseline"),
+    ):
+        result = await load(old, [line | {"owner": "dora"}])
+        assert result["created"] == 0
+        assert message in result["faults"][0]["message"]
