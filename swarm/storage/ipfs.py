@@ -18,12 +18,11 @@ from typing import Final, Self
 
 import ipfshttpclient
 import ipfshttpclient.exceptions
-import requests
 
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import Codec, parse_cid, verify_block
 from swarm.content.walk import FileWalk
-from swarm.errors import BlockNotFound, ContentMismatch, IpfsUnreachable
+from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid
 from swarm.net.error_text import BODY_LIMIT_HINT, reason_of
 from swarm.net.proxy import find_proxy
@@ -89,14 +88,19 @@ class IpfsUploader:
         )
         url = rpc_url(multiaddr)
         headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
-        self._client = ipfshttpclient.Client(
-            multiaddr,
-            base=f"{path}/api/v0".lstrip("/"),
-            session=True,
-            headers=headers,
-            timeout=timeout_s,
-            chunk_size=CHUNK_BYTES,
-        )
+        try:
+            self._client = ipfshttpclient.Client(
+                multiaddr,
+                base=f"{path}/api/v0".lstrip("/"),
+                session=True,
+                headers=headers,
+                timeout=timeout_s,
+                chunk_size=CHUNK_BYTES,
+            )
+        except ipfshttpclient.exceptions.AddressError as exc:  # it rejects some hosts that DNS allows
+            raise ConfigurationError(
+                f"ipfshttpclient does not support the address {multiaddr}", hint="use another name for this host"
+            ) from exc
         session = self._client._client._session
         if find_proxy(url):
             session.family = socket.AF_UNSPEC  # otherwise the scheme becomes "http+ip4", which matches no proxy
@@ -223,7 +227,7 @@ class IpfsUploader:
             if is_not_found(exc):
                 raise BlockNotFound(self.address, cid) from exc
             raise IpfsUnreachable(self.address, str(exc)) from exc
-        except (ipfshttpclient.exceptions.Error, requests.RequestException) as exc:
+        except (ipfshttpclient.exceptions.Error, OSError) as exc:  # errors of requests, or a missing CA bundle
             raise IpfsUnreachable(self.address, reason_of(exc)) from exc
         except (KeyError, TypeError, AssertionError) as exc:  # raised by the library for malformed responses
             raise IpfsUnreachable(self.address, "not a valid IPFS RPC response") from exc

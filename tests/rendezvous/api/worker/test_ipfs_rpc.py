@@ -150,8 +150,20 @@ async def test_closed_port_raises_unreachable(unused_tcp_port: int) -> None:
         await asyncio.to_thread(put)
 
 
+def test_missing_ca_bundle_raises_unreachable(
+    unused_tcp_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "deleted-bundle"))
+    with (
+        IpfsUploader(f"/ip4/127.0.0.1/tcp/{unused_tcp_port}/https", api_key=None) as uploader,
+        pytest.raises(IpfsUnreachable, match="deleted-bundle"),
+    ):
+        uploader.put_blocks([(raw_cid(b"x"), b"x")])
+
+
 @pytest.mark.parametrize(
-    "address", ["", "http://127.0.0.1:5001", "/ip4/1.2.3/tcp/1", "/dns4/a b/tcp/1", "/ip4/1.2.3.4"]
+    "address",
+    ["", "http://127.0.0.1:5001", "/ip4/1.2.3/tcp/1", "/dns4/a b/tcp/1", "/ip4/1.2.3.4", "/dns/eu--1.example/tcp/1"],
 )
 def test_invalid_multiaddr_error_has_hint(address: str) -> None:
     with pytest.raises(ConfigurationError) as exc_info:
