@@ -19,7 +19,9 @@ from rendezvous.chain.hardhat import HARDHAT_CHAIN_ID
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.keystore import make_keystore, read_passphrase, unlock
 from rendezvous.commands.base import apply, keystore_of, open_node, read_money, rpc_of
+from rendezvous.commands.ledger import existing_ledger
 from rendezvous.directory import ContractFile, RootDirectory
+from rendezvous.ledger.backup import check_no_roots_running
 from rendezvous.money.ops import Sender
 from rendezvous.money.reset import MoveOpenRewards
 from rendezvous.settings import RootSettings
@@ -52,10 +54,12 @@ def reset_contract(settings: RootSettings, directory: RootDirectory, *, exit_del
     """Replace the wallet and the contract of a locked data directory.
 
     Raises:
-        ConfigurationError: A chain other than Hardhat's is involved, or the contract still exists.
+        ConfigurationError: A chain other than Hardhat's is involved, the contract still exists, or a root is running.
     """
     saved = directory.contract()
     senders = read_money(settings, lambda money: money.list_senders())
+    with existing_ledger(settings) as (engine, _):
+        check_no_roots_running(engine)  # another root would keep assigning rewards to the old key
     key = secrets.token_bytes(32)
     signer = LocalSigner(key)
     with open_node(settings, chain_id=HARDHAT_CHAIN_ID) as node:

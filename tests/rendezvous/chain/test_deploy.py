@@ -18,7 +18,9 @@ from rendezvous.chain.deploy import open_chain
 from rendezvous.chain.escrow import deploy_data
 from rendezvous.cli import run
 from rendezvous.commands.base import apply
+from rendezvous.commands.ledger import existing_ledger
 from rendezvous.directory import ContractFile, find_directory
+from rendezvous.ledger.cluster.registry import RootInfo, register, unregister
 from rendezvous.money.ops import ClaimSender
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
@@ -44,9 +46,9 @@ class Operator:
         options = ("--rpc", self.url, "--data", str(self.data), "--passphrase-file", str(self.passphrase_file))
         return run(["contract", "deploy", *options, *args])
 
-    def reset(self) -> int:
+    def reset(self, *args: str) -> int:
         options = ("--rpc", self.url, "--data", str(self.data), "--passphrase-file", str(self.passphrase_file))
-        return run(["contract", "reset", *options])
+        return run(["contract", "reset", *options, *args])
 
     def show(self, *args: str) -> int:
         return run(["contract", "show", "--rpc", self.url, "--data", str(self.data), *args])
@@ -212,6 +214,23 @@ def test_reset_needs_a_lost_contract_and_keeps_the_previous_wallet(
     assert operator.reset() == 0
     assert operator.show() == 0
     assert [file.read_bytes() for file in operator.data.glob("before-reset-*/wallet.json")] == [wallet]
+
+
+@pytest.mark.long
+def test_reset_is_refused_while_another_root_uses_the_ledger(
+    operator: Operator, postgres_database: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    snapshot = rpc_call(operator.url, "evm_snapshot")
+    assert operator.deploy("--yes") == 0
+    rpc_call(operator.url, "evm_revert", snapshot)
+    other = RootInfo(id="other", key_id="", network_id="", url="http://other.example", peer_id="", stores=())
+    with existing_ledger(RootSettings(data=operator.data, ledger=postgres_database)) as (engine, _):
+        register(engine, other)
+        assert operator.reset("--ledger", postgres_database) == 2
+        assert "stop all roots first" in capsys.readouterr().err
+        with engine.begin() as connection:
+            unregister(connection, other.id)
+    assert operator.reset("--ledger", postgres_database) == 0
 
 
 @pytest.mark.parametrize("is_in_ledger", [False, True])
