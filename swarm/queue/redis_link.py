@@ -59,7 +59,7 @@ def read_redis_url(text: str, *, known: Collection[str]) -> RedisUrl:
     Raises:
         ConfigurationError: the URL is invalid or has an unknown option.
     """
-    parts, port = _split_url(text)
+    parts, port = _split_url(text, known=(*known, *_TLS_FILES))
     if parts.scheme != "unix" and not (parts.path in {"", "/"} or parts.path[1:].isdigit()):
         raise ConfigurationError(
             f"{parts.path[1:]!r} is not a Redis database number",
@@ -81,7 +81,7 @@ def read_redis_url(text: str, *, known: Collection[str]) -> RedisUrl:
     )
 
 
-def _split_url(text: str) -> tuple[SplitResult, int]:
+def _split_url(text: str, *, known: Collection[str]) -> tuple[SplitResult, int]:
     """Return a URL's parts and its port. Errors quote nothing, because any part may be a piece of a password."""
     hint = "example: redis://127.0.0.1:6379/0"
     if "@" in text:
@@ -96,8 +96,10 @@ def _split_url(text: str) -> tuple[SplitResult, int]:
         has_address = bool(parts.path) and ":" not in parts.netloc.rpartition("@")[2]
     else:
         has_address = bool(parts.hostname) and "@" not in parts.path
-    names = "".join(name for name, _ in parse_qsl(parts.query, keep_blank_values=True))
-    if parts.scheme not in SCHEMES or not has_address or parts.fragment or "@" in names:
+    unknown = "".join(
+        name + value for name, value in parse_qsl(parts.query, keep_blank_values=True) if name not in known
+    )
+    if parts.scheme not in SCHEMES or not has_address or parts.fragment or "@" in unknown:
         raise error
     return parts, port
 

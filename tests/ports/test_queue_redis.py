@@ -320,7 +320,10 @@ def test_corrupt_dead_letters_and_counters_do_not_block_queue(
     assert queue.stats().pending == 0
 
 
-@pytest.mark.parametrize("password", ["hunter2#", "hunter2/x", "12/hunter2", "12?hunter2", "[hunter2]", "a@b/hunter2"])
+@pytest.mark.parametrize(
+    "password",
+    ["hunter2#", "hunter2/x", "12/hunter2", "12?hunter2", "[hunter2]", "a@b/hunter2", "12?hunter2=", "/hunter2?a=b"],
+)
 def test_unencoded_password_gets_a_hint_and_stays_hidden(password: str) -> None:
     with pytest.raises(ConfigurationError) as excinfo:
         read_redis_url(f"redis://bob:{password}@127.0.0.1:6379/0?queue=pages", known=("queue",))
