@@ -35,12 +35,14 @@ class _Line(msgspec.Struct):
 
 def split_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the lines of a stream, each with a line feed."""
-    rest = b""
-    for chunk in filter(None, chunks):
-        *lines, rest = (rest + chunk).splitlines(keepends=True)
-        yield from (line.rstrip(b"\r\n") + b"\n" for line in lines)
-    if rest:
-        yield rest.rstrip(b"\r\n") + b"\n"
+    pending: list[bytes] = []
+    for chunk in chunks:
+        pending.append(chunk)
+        if b"\n" in chunk or b"\r" in chunk:  # splitting a long line after every chunk would take quadratic time
+            *lines, rest = b"".join(pending).splitlines(keepends=True)
+            pending = [rest]
+            yield from (line.rstrip(b"\r\n") + b"\n" for line in lines)
+    yield from (line + b"\n" for line in b"".join(pending).splitlines())
 
 
 def read_lines(file: BinaryIO) -> Iterator[bytes]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rendezvous.commands.queue_files import read_lines
+from rendezvous.commands.queue_files import read_lines, split_lines
 from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
@@ -89,6 +89,13 @@ async def test_task_file_finds_its_job_again(tmp_path: Path) -> None:
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_command_reads_files_as_editors_save_them(encoding: str) -> None:
     assert list(read_lines(io.BytesIO("é\r\nb\rc".encode(encoding)))) == ["é\n".encode(), b"b\n", b"c\n"]
+
+
+def test_lines_do_not_depend_on_chunk_boundaries() -> None:
+    data = b"first\r\n\nthird\rlast"
+    for size in range(1, len(data) + 1):
+        chunks = [data[start : start + size] for start in range(0, len(data), size)]
+        assert list(split_lines(chunks)) == [b"first\n", b"\n", b"third\n", b"last\n"]
 
 
 async def test_invalid_lines_are_reported_and_skipped(tmp_path: Path) -> None:
