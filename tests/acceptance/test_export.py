@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -170,3 +171,22 @@ def test_paid_crawls_stop_at_the_same_budget(
         move.old.api.call("POST", f"/v1/tasks/{task}/cancel").ok()
         line = json.loads(run("swarm-root", "queue", "export", "--data", str(move.old.data)).stdout.splitlines()[0])
         assert line["state"]["job"]["budget_wei"] == str(2 * REWARD)
+
+
+def test_new_root_can_pay_from_the_same_account(scene: Scene, hardhat: Hardhat, tmp_path: Path) -> None:
+    with paying_on(hardhat, tmp_path) as paid:
+        old = scene.root(*paid.options, name="old")
+        submitted = old.api.submit([noop(more={"reward_wei": str(REWARD)})])
+        task = submitted["tasks"][0]["id"]
+        until(lambda: old.api.task(task).get("on_chain"), "the funding")
+        file = tmp_path / "queue.jsonl"
+        file.write_text(run("swarm-root", "queue", "export", "--data", str(old.data)).stdout)
+        old.api.call("POST", f"/v1/jobs/{submitted['job']}/cancel").ok()
+        until(lambda: old.api.task(task).get("refunded"), "the refund")
+        old.process.stop()
+
+        new = scene.root(*paid.options, name="new")
+        worker = scene.worker(new, "--p2p", "off", name="worker")
+        assert run("swarm-root", "queue", "import", str(file), "--data", str(new.data)).returncode == 0
+
+        until(lambda: paid.ether(worker.address) == REWARD, "the payment")

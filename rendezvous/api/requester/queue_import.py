@@ -176,7 +176,13 @@ def _prepare(line: _Line, job: JobId, *, paid: bool) -> PreparedTask | Refusal:
             return too_short
         task = replace(task, kept_digest=key.digest, dedupe_ttl_s=key.ttl_s, former_key=None)
     if state is not None:
-        task = replace(task, id=str(line.metadata.id), trusts_rows=state.trusts_rows, is_isolated=state.is_isolated)
+        task = replace(
+            task,
+            id=str(line.metadata.id),
+            trusts_rows=state.trusts_rows,
+            is_isolated=state.is_isolated,
+            last_generation=state.generation,
+        )
         # ``prepare`` removes a page's baseline. The ledger checks the owner of the job's.
         if task.kind == CRAWL_KIND and state.job.crawl and line.task.spec.get("since") == state.job.crawl.since:
             task = replace(task, spec=line.task.spec)
@@ -215,9 +221,17 @@ async def _restore(server: ApiServer, job: JobId, owner: str, lines: Mapping[int
         for number, state in valid.items():
             if refusal := await _store_inputs(server, job, owner, state):
                 outcomes[number] = refusal
-        if not last.has_more:
+        if any(_may_end_job(state) for state in valid.values()):
             await server.ledger.call(FinishImport(job=job, state=last.job))
     return outcomes
+
+
+def _may_end_job(state: State) -> bool:
+    """Check whether a line can be its job's last.
+
+    Counting rows is not enough: after an interrupted import, the ledger may list an input that the store lacks.
+    """
+    return not state.has_more and (bool(state.rows) or state.job.sizes.keys() == {"tasks"})
 
 
 async def _store_results(server: ApiServer, lines: Mapping[int, ImportedTask]) -> tuple[Outcomes, list[int]]:

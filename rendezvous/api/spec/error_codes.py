@@ -75,6 +75,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
         }
     ),
     "fail": _NOT_HELD,
+    "import_queue": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
     "input_block": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE}),
     "input_permit": frozenset({_C.INVALID_ASSIGNEE}),
     "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),

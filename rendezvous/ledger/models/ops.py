@@ -57,6 +57,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     is_isolated: bool = False
     #: The key that releases up to 0.5.0 stored for this task, if it differs. It omits the profile, session and region.
     former_key: str | None = None
+    #: For an imported task, its last funding generation on the exporting root.
+    last_generation: int = 0
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):

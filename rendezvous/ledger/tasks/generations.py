@@ -1,7 +1,8 @@
-"""The funding generations of a job that was deleted and then imported.
+"""The funding generations of imported jobs.
 
-Payment records outlive their job, and an import keeps task IDs, as does a crawl that finds a page again. Such a task
-must continue after its last recorded generation, because each can be funded only once.
+An import keeps task IDs, as does a crawl that finds a page again, and an account can fund each generation only once.
+A task therefore continues after the generations of the exporting root, which may have paid from the same account.
+It also skips those of a deleted job with the same ID, whose payment records remain.
 """
 
 from __future__ import annotations
@@ -35,6 +36,6 @@ def mark_reimported(tx: Transaction, number: int, job: JobId) -> None:
 def choose_generation(tx: Transaction, job: int, task: PreparedTask) -> int:
     """Return the first generation of a new task."""
     if not task.reward_wei or not tx.counter(f"reimported {job}"):
-        return 1
+        return task.last_generation + 1
     ((last,),) = tx.db.rows(_LAST_GENERATION, task=task.id, low=f"{task.id}:0", high=f"{task.id}:a")
-    return int(last) + 1
+    return max(int(last), task.last_generation) + 1

@@ -254,6 +254,8 @@ class State(Request, frozen=True):
 
     job: JobState
     progress: Progress
+    #: The last funding generation of a task that has a reward.
+    generation: Annotated[int, Meta(ge=0, lt=2**30)] = 0
     trusts_rows: bool = False
     is_isolated: bool = False
     report: str | None = None

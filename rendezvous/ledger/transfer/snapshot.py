@@ -160,6 +160,7 @@ def _read_tasks(select: Select, job: int, job_state: JobState, now: float) -> It
             progress=Progress(
                 **{name: getattr(row, name) for name in Progress.__struct_fields__ if hasattr(row, name)}
             ),
+            generation=0 if row.reward_wei == "0" else getattr(row, "funding_generation", 1),
             trusts_rows=body.get("trusts_rows", False),
             is_isolated=body.get("is_isolated", False),
             report=getattr(row, "report", None),

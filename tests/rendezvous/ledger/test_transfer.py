@@ -14,9 +14,8 @@ from swarm.wire import NewTask
 OTHER_COLUMNS = {
     "jobs": ("id owner", "n turn_s"),
     "tasks": (
-        "id priority reward_wei max_attempts max_run_s expires_at status wake_at",
-        "seq lane rank events last_event funding_generation "
-        "worker boot fence via lease_until granted_at lost passed_until",
+        "id priority reward_wei max_attempts max_run_s expires_at status wake_at funding_generation",
+        "seq lane rank events last_event worker boot fence via lease_until granted_at lost passed_until",
     ),
     "task_bodies": ("body dedupe dedupe_ttl_s report", "seq"),
     "archive": ("id status record", "seq"),

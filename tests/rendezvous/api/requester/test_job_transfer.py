@@ -7,6 +7,7 @@ import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import pytest_asyncio
@@ -20,7 +21,7 @@ from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from swarm.content.calls import CODE_KIND
 from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.errors import MalformedInput
+from swarm.errors import MalformedInput, StoreFull
 from swarm.queue.messages import parse_lines, parse_message
 from tests.rendezvous.api.requester.test_allowance_routes import REWARD, paid_api
 from tests.rendezvous.api_harness import ApiHarness, Caller
@@ -91,6 +92,7 @@ async def test_paid_job_keeps_its_results_and_its_remaining_budget(
         assert (after["name"], after["size_bytes"]) == ("prices", before["size_bytes"])
         assert (await read(new, job, "/completions"))["items"] == (await read(old, job, "/completions"))["items"]
         assert (await export(new))[0]["state"]["job"]["budget_wei"] == str(5 * REWARD)
+        assert {line["state"]["generation"] for line in await export(new)} == {2}
         assert await work(new) == 2
 
 
@@ -221,3 +223,16 @@ async def test_edited_lines_give_no_access_to_another_owners_job(old: ApiHarness
         result = await load(old, [line | {"owner": "dora"}])
         assert result["created"] == 0
         assert message in result["faults"][0]["message"]
+
+
+async def test_repeated_import_stores_the_input_whose_write_failed(old: ApiHarness, new: ApiHarness) -> None:
+    job = await start(old.operator)
+    cid = raw_cid(b"input")
+    await old.server.inputs.add(job, "operator", None, [(cid, b"input")])
+    lines = await export(old)
+    with mock.patch.object(type(new.server.store), "put_verified", side_effect=StoreFull("the disk is full")):
+        await new.operator.post("/v1/queue/import", "\n".join(map(json.dumps, lines)).encode())
+
+    assert "only part of the job" in (await load(new, lines[:2]))["jobs"][job]
+    assert (await load(new, lines[2:]))["jobs"] == {job: ""}
+    assert await new.server.inputs.read_small(job, [cid], 100) == {cid: b"input"}
