@@ -465,10 +465,11 @@ def import_queue(api: ApiHttp, file: Any) -> int:
     Jobs keep their owners, settings, results and remaining budgets. A job that lacks anything is paused. Importing a
     file twice does not create duplicates.
     """
-    from rendezvous.commands.queue_files import read_lines
+    from rendezvous.commands.queue_files import is_cut_short, read_lines
 
     created = duplicates = rejected = offset = 0
     query = ""
+    last_line = b""
     causes: dict[str, str] = {}
     for lines in _batch_lines(read_lines(file)):
         response = _request(api, "POST", f"/v1/queue/import{query}", b"".join(lines))
@@ -480,6 +481,9 @@ def import_queue(api: ApiHttp, file: Any) -> int:
         for error in response.get("faults", []):
             print_text(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
         offset += len(lines)
+        last_line = next((line for line in reversed(lines) if line.strip()), last_line)
+    if is_cut_short(last_line):
+        print_text("warning: the file lacks the end of its export, so whole jobs may be missing", err=True)
     for job, cause in causes.items():
         if cause:
             print_text(f"warning: job {job}: {cause}", err=True)

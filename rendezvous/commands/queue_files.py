@@ -25,6 +25,7 @@ class _State(msgspec.Struct):
     job: JobState
     is_main: bool = True
     lost_blocks: int = 0
+    ends_export: bool = False
 
 
 class _Line(msgspec.Struct):
@@ -55,6 +56,15 @@ def read_lines(file: BinaryIO) -> Iterator[bytes]:
         yield from split_lines(chunks)
     except UnicodeDecodeError as exc:
         raise ConfigurationError("the file is truncated or not valid UTF-16", hint="copy or export it again") from exc
+
+
+def is_cut_short(last_line: bytes) -> bool:
+    """Return whether a file's last line comes from an export that had more lines."""
+    try:
+        state = msgspec.json.decode(last_line, type=_Line).state
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return False  # it has another format, or the root has rejected it
+    return state is not None and not state.ends_export
 
 
 class ExportSummary:

@@ -59,13 +59,14 @@ class _LineWriter:
         self._size_bytes += size_bytes
         return line
 
-    def flush(self, *, has_more: bool = False) -> bytes:
+    def flush(self, *, has_more: bool = False, ends_export: bool = False) -> bytes:
         state = replace(
             self.task.state,
             blocks=self._blocks,
             rows=tuple(self._rows),
             is_main=self.is_main,
             has_more=has_more,
+            ends_export=ends_export,
             lost_blocks=self._lost_blocks,
         )
         self._blocks = {}
@@ -92,7 +93,7 @@ async def export_lines(server: ApiServer) -> AsyncGenerator[bytes]:
                 elif writer is not None:
                     yield writer.add({}, [await _attach_input(server, writer.task.fields["owner"], item)])
     if writer is not None:
-        yield writer.flush()
+        yield writer.flush(ends_export=True)
 
 
 @contextlib.contextmanager

@@ -270,6 +270,8 @@ class State(Request, frozen=True):
     has_more: bool = False
     #: The number of blocks that the exporting root could not read.
     lost_blocks: Count = 0
+    #: Set on the last line of the export. Nothing else shows that a file was cut between two jobs.
+    ends_export: bool = False
 
     @property
     def manifests(self) -> list[str]:

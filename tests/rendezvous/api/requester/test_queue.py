@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rendezvous.commands.queue_files import read_lines, split_lines
+from rendezvous.commands.queue_files import is_cut_short, read_lines, split_lines
 from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
@@ -185,3 +185,14 @@ async def test_import_rejects_invalid_dedupe_key(tmp_path: Path) -> None:
         result = (await api.operator.post("/v1/queue/import", _to_jsonl(invalid))).data
         assert (result["created"], result["refused"]) == (1, 4)
         assert [error["code"] for error in result["faults"]] == [*["bad_request"] * 3, "dedupe_ttl_too_short"]
+
+
+async def test_file_that_is_cut_between_two_jobs_is_noticed(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        for name in ("carol", "dora"):
+            await api.submit(await api.requester(name), 1)
+        first, last = (await api.operator.get("/v1/queue/export")).body.splitlines()
+
+    assert is_cut_short(first)
+    assert not is_cut_short(last)
+    assert not is_cut_short(b'{"kind": "fetch", "urls": ["https://example.com/"]}')
