@@ -59,6 +59,8 @@ def _unpack(name: str, directory: Path) -> Path:
 def _restore(dump: Path, database: str) -> None:
     engine = open_engine(database)
     restore(engine, dump)
+    with engine.begin() as connection:  # the recorded yearly schedule has become due since, and would add a job
+        connection.exec_driver_sql("UPDATE schedules SET wake_at = wake_at + 1e9")
     engine.dispose()
 
 
