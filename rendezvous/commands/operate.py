@@ -24,7 +24,7 @@ from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
 from swarm.api.address import add_key_id, is_same_root, normalize_root_url, parse_api_key
 from swarm.api.references import match_job, match_task
-from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address
 from swarm.urls.canonical import is_this_machine
@@ -444,13 +444,25 @@ def export_queue(api: ApiHttp) -> None:
     from rendezvous.commands.queue_files import ExportSummary, split_lines
 
     summary = ExportSummary()
-    with api.stream("GET", "/v1/queue/export") as response:
-        for line in split_lines(response.iter_bytes()):
-            summary.add(line)
-            # Bytes bypass the escaping and the locale's encoding, so that a file can be imported again.
-            click.echo(line.decode() if sys.stdout.isatty() else line, nl=False)
+    for line in split_lines(_download_export(api)):
+        summary.add(line)
+        # Bytes bypass the escaping and the locale's encoding, so that a file can be imported again.
+        click.echo(line.decode() if sys.stdout.isatty() else line, nl=False)
     for warning in summary.list_warnings():
         print_text(f"warning: {warning}", err=True)
+    for text in summary.describe():
+        print_text(text, err=True)
+
+
+def _download_export(api: ApiHttp) -> Iterator[bytes]:
+    import httpx
+
+    with api.stream("GET", "/v1/queue/export") as response:
+        try:
+            yield from response.iter_bytes()
+        except httpx.HTTPError as exc:
+            hint = "check the root's log and its store (--ipfs or --store), and export again"
+            raise ApiUnreachable(api.url, "the transfer stopped, so the export is incomplete", hint=hint) from exc
 
 
 @_command(
@@ -465,13 +477,14 @@ def import_queue(api: ApiHttp, file: Any) -> int:
     Jobs keep their owners, settings, results and remaining budgets. A job that lacks anything is paused. Importing a
     file twice does not create duplicates.
     """
-    from rendezvous.commands.queue_files import is_cut_short, read_lines
+    from rendezvous.commands.queue_files import is_cut_short, read_lines, reject_indented
 
     created = duplicates = rejected = offset = 0
     query = ""
     last_line = b""
     causes: dict[str, str] = {}
-    for lines in _batch_lines(read_lines(file)):
+    reported: set[str] = set()
+    for lines in _batch_lines(reject_indented(read_lines(file))):
         response = _request(api, "POST", f"/v1/queue/import{query}", b"".join(lines))
         if "job" in response:
             query = f"?job={response['job']}"
@@ -479,9 +492,13 @@ def import_queue(api: ApiHttp, file: Any) -> int:
         created, duplicates = created + response["created"], duplicates + response["duplicates"]
         rejected += response["refused"]
         for error in response.get("faults", []):
-            print_text(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
+            if error["message"] not in reported:
+                reported.add(error["message"])
+                print_text(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
         offset += len(lines)
         last_line = next((line for line in reversed(lines) if line.strip()), last_line)
+    if not last_line:
+        print_text("warning: the file is empty; check that the export succeeded", err=True)
     if is_cut_short(last_line):
         print_text("warning: the file lacks the end of its export, so whole jobs may be missing", err=True)
     for job, cause in causes.items():

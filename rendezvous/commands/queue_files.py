@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import BinaryIO, Final
 
 import msgspec
@@ -14,7 +14,7 @@ from rendezvous.ledger.transfer.format import JobState, describe_omissions
 from rendezvous.policy.pauses import THE_IMPORT
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
-from swarm.model import JobId, Status
+from swarm.model import TERMINAL, JobId, Status
 
 __all__: list[str] = []
 
@@ -31,7 +31,16 @@ class _State(msgspec.Struct):
 class _Line(msgspec.Struct):
     job: JobId
     status: str = Status.PENDING
+    reward_wei: str = "0"
     state: _State | None = None
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the task is unfinished, or its job can still add tasks."""
+        if self.state is None or self.status not in TERMINAL:
+            return True
+        job = self.state.job
+        return bool(job.settings.is_open) or (job.crawl is not None and job.crawl.asked_to is not None)
 
 
 def split_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -58,6 +67,15 @@ def read_lines(file: BinaryIO) -> Iterator[bytes]:
         raise ConfigurationError("the file is truncated or not valid UTF-16", hint="copy or export it again") from exc
 
 
+def reject_indented(lines: Iterator[bytes]) -> Iterator[bytes]:
+    """Reject pretty-printed JSON as a whole, because none of its lines is a task."""
+    start = list(islice(lines, 2))
+    if b"".join(start).startswith((b"{\n ", b"{\n\t")):
+        hint = "convert it with: jq -c . FILE; nothing was imported"
+        raise ConfigurationError("the file must have one JSON object per line", hint=hint)
+    return chain(start, lines)
+
+
 def is_cut_short(last_line: bytes) -> bool:
     """Return whether a file's last line comes from an export that had more lines."""
     try:
@@ -68,16 +86,21 @@ def is_cut_short(last_line: bytes) -> bool:
 
 
 class ExportSummary:
-    """The parts of its jobs that an export does not carry."""
+    """The jobs of an export, and the parts of them that it does not carry."""
 
     def __init__(self) -> None:
         self._omitted: dict[JobId, str] = {}
         self._lost_blocks: Counter[JobId] = Counter()
+        self._jobs: set[JobId] = set()
+        self._paid: set[JobId] = set()
         self._running = 0
         self._is_earlier = False
 
     def add(self, raw: bytes) -> None:
         line = msgspec.json.decode(raw, type=_Line)
+        self._jobs.add(line.job)
+        if line.reward_wei != "0" and line.is_unfinished:
+            self._paid.add(line.job)
         if line.state is None:
             self._is_earlier = True
             return
@@ -102,3 +125,12 @@ class ExportSummary:
                 f"{number_of(self._running, 'running task')} would run on both roots; "
                 "use swarm-root pause, wait until no task is active, and export again"
             )
+
+    def describe(self) -> Iterator[str]:
+        """Yield the closing lines: the number of jobs, and what remains to be done."""
+        yield f"Exported {number_of(len(self._jobs), 'job')}."
+        if self._jobs:
+            yield "After the import, cancel each job on this root, or both roots will run it."
+        if self._paid:
+            yield "To avoid paying twice, run this while logged in to this root:"
+            yield from (f"  swarm cancel {job}" for job in sorted(self._paid))

@@ -68,6 +68,10 @@ def counts_text(view: JobView) -> str:
 
 def broken_text(view: JobView) -> str:
     """Format a job's warnings as a suffix, as in ``; broken fields: price, stock``."""
+    from swarm.wire.jobs import PARTLY_IMPORTED
+
+    if any(warning.field == PARTLY_IMPORTED for warning in view.warnings):
+        return "; incomplete import"
     if any(warning.is_bad_run for warning in view.warnings):
         return "; bad run"
     fields = ", ".join(warning.field for warning in view.warnings)

@@ -99,7 +99,7 @@ class Move:
     def compare(self, *arguments: str) -> dict[str, Any]:
         job, warnings = self.move_halfway(*arguments)
         moved = self.finish(self.new, job)
-        assert not warnings
+        assert warnings.startswith("Exported ")
         assert moved == self.finish(self.old, job)
         return moved
 
@@ -140,6 +140,21 @@ def test_jobs_give_the_same_rows_on_both_roots(scene: Scene, postgres_database: 
     assert not resumed["fetched"]
     assert "Incomplete" in resumed["verdict"][1]
     assert "imported job no longer has its headers" in resumed["verdict"][1]
+    assert "swarm retry" not in resumed["verdict"][1]
+
+
+@pytest.mark.parametrize("name", ["crawl", "submit"])
+def test_job_with_cookies_starts_again_once_it_is_deleted(scene: Scene, name: str) -> None:
+    move = Move(scene, (), ())
+    output = scene.directory / "rows.jsonl"
+    command = (name, *move.urls, *FIELDS, "--cookie", "session=s3cret", "-o", str(output))
+    job, warnings = move.move_halfway(*command)
+    assert "swarm cancel and swarm rm" in warnings
+
+    for step in (("cancel", job), ("rm", "--yes", job), command):
+        result = move.swarm(move.new, *step)
+        assert result.returncode == 0, result.stderr
+    assert len(output.read_text().splitlines()) == 12
 
 
 def test_paid_crawls_stop_at_the_same_budget(

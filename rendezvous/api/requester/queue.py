@@ -10,16 +10,21 @@ from functools import partial
 from typing import Final
 
 import msgspec
+import structlog
 from aiohttp import web
 
 from rendezvous.api.http.request import Call, Query
 from rendezvous.api.resources import ApiServer
+from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import pauses_of
+from swarm.errors import IpfsUnreachable, SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, Status
 from swarm.wire import Response
 from swarm.wire.jobs import PARTLY_IMPORTED
 from swarm.wire.tasks import NO_HOST
+
+log = structlog.get_logger()
 
 #: Size of each chunk of an export.
 CHUNK_BYTES: Final = 64 * 1024
@@ -91,7 +96,7 @@ async def queue(server: ApiServer, call: Call) -> QueueView:
     )
 
 
-async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse:
+async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse | Refusal:
     """Export unfinished jobs as JSON Lines.
 
     Each line is a task with its ``id``, ``job``, ``owner`` and ``status``. Its ``state`` holds the job's settings and
@@ -104,26 +109,35 @@ async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse:
     )
     if "gzip" in call.request.headers.get("Accept-Encoding", ""):
         response.enable_compression(web.ContentCoding.gzip)
-    await response.prepare(call.request)
     try:
         async with contextlib.aclosing(export_lines(server)) as lines:
-            await _write_chunks(response, lines)
-    except BaseException:
+            await _write_chunks(call.request, response, lines)
+    except BaseException as exc:
+        if not response.prepared:
+            if isinstance(exc, IpfsUnreachable):
+                message = f"cannot read the store: {exc}; check the IPFS node or the bucket, and export again"
+                return Refusal(RefusalCode.IPFS_UNAVAILABLE, message, RETRY_AFTER_OUTAGE_S)
+            raise
         if call.request.transport is not None:  # it is too late for an error response, and the file must not look whole
             call.request.transport.abort()
-        raise
+        if not isinstance(exc, SwarmError):
+            raise
+        log.warning("export_failed", reason=str(exc))
     return response
 
 
-async def _write_chunks(response: web.StreamResponse, lines: AsyncIterable[bytes]) -> None:
+async def _write_chunks(request: web.Request, response: web.StreamResponse, lines: AsyncIterable[bytes]) -> None:
+    """Send the headers only with the first chunk, so that an earlier failure gets an error response."""
     chunk = bytearray()
     async for line in lines:
         chunk += line
         while len(chunk) >= CHUNK_BYTES:
             async with asyncio.timeout(CHUNK_TIMEOUT_S):  # disconnect a client that stops reading
+                await response.prepare(request)
                 await response.write(chunk[:CHUNK_BYTES])
             del chunk[:CHUNK_BYTES]
     async with asyncio.timeout(CHUNK_TIMEOUT_S):
+        await response.prepare(request)
         await response.write_eof(bytes(chunk))
 
 

@@ -41,6 +41,9 @@ Outcomes = dict[int, bool | Refusal]
 #: Input blocks per write. Each has up to 1 MiB once it is decompressed.
 INPUT_BATCH_SIZE: Final = 64
 _NO_RESULT: Final = Refusal(RefusalCode.NOT_FOUND, "the file lacks a part of this task's result")
+_UNPAID: Final = Refusal(
+    RefusalCode.UNPAID_SWARM, "this root cannot pay rewards; restart it with --rpc, and import the file again"
+)
 
 
 class _StoredKey(msgspec.Struct, frozen=True):
@@ -186,6 +189,8 @@ def _prepare(line: _Line, job: JobId, *, paid: bool) -> PreparedTask | Refusal:
         # ``prepare`` removes a page's baseline. The ledger checks the owner of the job's.
         if task.kind == CRAWL_KIND and state.job.crawl and line.task.spec.get("since") == state.job.crawl.since:
             task = replace(task, spec=line.task.spec)
+    if task.reward_wei and not paid:
+        return _UNPAID
     return check_reward(task, paid=paid) or task
 
 

@@ -39,7 +39,10 @@ class Omission(enum.StrEnum):
 
 
 _OMISSIONS: Final = {
-    Omission.REQUEST: "its headers, cookies, body, proxy or login, without which its tasks fail (submit it again)",
+    Omission.REQUEST: (
+        "its headers, cookies, body, proxy or login, without which its tasks fail "
+        "(on the new root, use swarm cancel and swarm rm, then run its command again)"
+    ),
     Omission.COOKIES: "the cookies that sites have set, so pages may differ",
     Omission.SCHEDULE: "its schedule, so no output is delivered (add the schedule again)",
     Omission.UNSUBMITTED: "the tasks that its schedule has yet to submit",

@@ -49,7 +49,9 @@ from swarm.wire.jobs import PARTLY_IMPORTED
 __all__: list[str] = []
 
 _PARTIAL: Final = "only part of the job was imported (import the whole file)"
-_EARLIER: Final = "the job comes from an export of 0.5.0 or earlier, which lacks its settings and finished tasks"
+_EARLIER: Final = (
+    "the job comes from an export of 0.5.0 or earlier, or a filtered file, which lacks its settings and finished tasks"
+)
 
 _compile: Final = functools.cache(Sql)
 
@@ -304,7 +306,7 @@ def submit_earlier_export(tx: Transaction, op: SubmitEarlierExport) -> SubmitRes
     created = [task for task, (_, is_created) in zip(submission.tasks, result.tasks, strict=True) if is_created]
     risks = dict.fromkeys(risk for task in created for risk in _list_risks(task))
     if risks and _is_partial(tx, job):
-        why = f"{_EARLIER}, so {' and '.join(risks)} (upgrade that root, and export again)"
+        why = f"{_EARLIER}, so {' and '.join(risks)} (use an unfiltered export of an upgraded root)"
         _pause(tx, job, PauseRow(THE_IMPORT, why, tx.now))
     return result
 

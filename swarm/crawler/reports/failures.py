@@ -33,6 +33,7 @@ ADVICE: Final = {
     "render_incomplete": "a request that the page's scripts need was refused or failed",
     "render_memory": "lower `--scroll` or `--max-clicks`, or skip the page with `--exclude`",
     "render_timeout": "the page's scripts never finished; try it without `--render`, or skip it with `--exclude`",
+    "request_gone": "delete the job with swarm rm, then run its command again",
     "no_pdf": "to leave PDFs out of a crawl, pass `--exclude *.pdf`",
     "no_route": "add a worker whose network has the IP version that the site needs",
     "opted_out": "the site does not want this page to be used for the given --purpose",

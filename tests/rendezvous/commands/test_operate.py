@@ -61,6 +61,15 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
             ["http://one.example/"], ["http://two.example/"]
         ]  # fmt: skip
         assert "thé\u200e" in exported.out
+        assert exported.err.startswith("Exported 1 job.\nAfter the import, cancel")
+        for text, code, message in (
+            ("", 0, "the file is empty"),
+            (json.dumps(task, indent=2), 2, "one JSON object per line"),
+            ('{"kind": "noop", "reward_wei": "1"}\n' * 3, 1, "restart it with --rpc"),
+        ):
+            lines.write_text(text)
+            imported = await run(tmp_path, "queue", "import", str(lines), "--data", data)
+            assert (imported.code, imported.err.count(message)) == (code, 1)
 
         alerts = await run(tmp_path, "alerts", "--data", data)
         assert (alerts.out, alerts.err) == ("", "No active alerts.\n")
@@ -100,7 +109,7 @@ async def test_system_ca_certificates_are_trusted(tmp_path: Path, monkeypatch: p
         summary = await run(tmp_path, "queue", "show", "--data", data)
         assert (summary.code, summary.err) == (0, "")
         exported = await run(tmp_path, "queue", "export", "--data", data)
-        assert (exported.code, exported.err) == (0, "")
+        assert (exported.code, exported.err) == (0, "Exported 0 jobs.\n")
         key_file = running.ready["operator_key_file"]
 
         def read_mode() -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 from collections.abc import AsyncIterator
@@ -9,20 +10,24 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import msgspec
 import pytest
 import pytest_asyncio
 
+from rendezvous.commands.operate import _download_export, open_api
 from rendezvous.commands.queue_files import ExportSummary
 from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.jobs.deletion import FinishDeletion, PurgeJob
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import ArchiveTasks
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
+from swarm.cli.output import broken_text
 from swarm.content.calls import CODE_KIND
 from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.errors import MalformedInput, StoreFull
+from swarm.errors import IpfsUnreachable, MalformedInput, StoreFull, SwarmError
 from swarm.queue.messages import parse_lines, parse_message
+from swarm.wire import JobView
 from tests.rendezvous.api.requester.test_allowance_routes import REWARD, paid_api
 from tests.rendezvous.api_harness import ApiHarness, Caller
 
@@ -83,6 +88,7 @@ async def test_paid_job_keeps_its_results_and_its_remaining_budget(
 
     async with paid_api(tmp_path / "new", ledger=database) as new:
         assert (await load(new, lines))["faults"][0]["code"] == "allowance_exceeded"  # although carol has no key here
+        assert broken_text(msgspec.convert(await read(new, job), JobView)) == "; incomplete import"
         await new.server.ledger.call(SetAllowance(owner="carol", amount_wei=2 * REWARD))
         assert await load(new, lines) == {"created": 4, "duplicates": 0, "refused": 0, "jobs": {job: ""}}
         assert (await load(new, lines))["duplicates"] == 4
@@ -236,3 +242,32 @@ async def test_repeated_import_stores_the_input_whose_write_failed(old: ApiHarne
     assert "only part of the job" in (await load(new, lines[:2]))["jobs"][job]
     assert (await load(new, lines[2:]))["jobs"] == {job: ""}
     assert await new.server.inputs.read_small(job, [cid], 100) == {cid: b"input"}
+
+
+async def test_summary_names_the_paid_jobs_to_cancel(old: ApiHarness) -> None:
+    await start(old.operator)
+    paid = await start(old.operator, REWARD)
+    summary = ExportSummary()
+    for line in await export(old):
+        summary.add(json.dumps(line).encode())
+
+    first, _, _, command = summary.describe()
+    assert (first, command) == ("Exported 2 jobs.", f"  swarm cancel {paid}")
+
+
+@pytest.mark.parametrize(("earlier_tasks", "message"), [(0, "Connection refused"), (300, "the export is incomplete")])
+async def test_export_reports_a_store_failure(
+    old: ApiHarness, caplog: pytest.LogCaptureFixture, earlier_tasks: int, message: str
+) -> None:
+    tasks = [{"kind": "noop", "urls": [f"http://a.example/{n}"], "not_before_s": 600} for n in range(earlier_tasks)]
+    if tasks:
+        await old.operator.post("/v1/tasks", {"tasks": tasks})
+    await start(old.operator)
+    await work(old, 1, files=(bytes(200_000),))
+    with (
+        mock.patch.object(type(old.server.store), "get", side_effect=IpfsUnreachable("kubo", "Connection refused")),
+        open_api(old.url, old.operator.key) as api,
+        pytest.raises(SwarmError, match=message),
+    ):
+        await asyncio.to_thread(list, _download_export(api))
+    assert "Unhandled exception" not in caplog.text
