@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Iterator
+from json import JSONDecodeError
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -102,6 +103,7 @@ def open_chain(url: str, *, chain_id: int | None) -> Web3:
         RpcUnreachable: The node did not respond.
         ConfigurationError: The node is on a different chain.
     """
+    from requests import HTTPError
     from web3 import HTTPProvider, Web3
     from web3.middleware import ExtraDataToPOAMiddleware
 
@@ -111,7 +113,16 @@ def open_chain(url: str, *, chain_id: int | None) -> Web3:
     # Proof-of-authority chains put a signature in a block's extraData, which web3 would reject as too long.
     chain.middleware_onion.inject(ExtraDataToPOAMiddleware, layer=0)
     with _translate_errors(chain):
-        actual_id = chain.eth.chain_id
+        try:
+            actual_id = chain.eth.chain_id
+        except (HTTPError, JSONDecodeError) as exc:
+            response = exc.response if isinstance(exc, HTTPError) else None
+            problem = "invalid JSON" if response is None else f"HTTP {response.status_code}"
+            raise RpcUnreachable(
+                redact_url(url),
+                f"the server answered a JSON-RPC request with {problem}",
+                hint="check that --rpc is the URL of an Ethereum node, such as http://127.0.0.1:8545",
+            ) from exc
     if chain_id is not None and actual_id != chain_id:
         raise ConfigurationError(
             f"the node at {redact_url(url)} is on chain {actual_id}, not {chain_id}",

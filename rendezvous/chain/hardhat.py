@@ -10,7 +10,7 @@ HARDHAT_CHAIN_ID: Final = 31337
 
 
 def add_reset_hint(hint: str, chain_id: int) -> str:
-    """Put the command that starts again before a hint, if the lost chain was Hardhat's."""
+    """Append the reset command to a hint if the lost chain was Hardhat's. Alerts need a single line."""
     if chain_id != HARDHAT_CHAIN_ID:
         return hint
-    return f"if Hardhat was restarted, stop the root and run:\n  swarm-root contract reset --rpc URL\notherwise, {hint}"
+    return f"{hint}; or, if Hardhat was restarted, stop the root and run: swarm-root contract reset --rpc URL"

@@ -79,6 +79,14 @@ def find_data_directory(settings: RootSettings) -> RootDirectory:
 
 def keystore_of(settings: RootSettings) -> Path:
     """Return the path of the payer key's keystore."""
+    from rendezvous.directory import SWARM_KEY
+    from swarm.protocol.identity import read_private
+
+    if settings.chain_key is None and read_private(settings.data / SWARM_KEY) is None:
+        raise ConfigurationError(
+            f"{settings.data} is not a root's data directory, so it has no wallet",
+            hint="check --data, or create both with: swarm-root wallet new",
+        )
     return settings.chain_key or find_data_directory(settings).wallet
 
 

@@ -92,7 +92,11 @@ async def open_kubo_store(
         if authorization is not None:
             session.headers["Authorization"] = authorization
         store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock, network_id=network_id)
-        await store.check()
+        try:
+            await store.check()
+        except IpfsUnreachable as exc:
+            hint = exc.hint or "start Kubo with `ipfs daemon`, and set --ipfs to the RPC API address that it prints"
+            raise type(exc)(multiaddr, f"cannot use Kubo: {exc.reason}", hint=hint) from exc
         yield store
 
 
@@ -127,7 +131,8 @@ class KuboStore(RootStore):
 
     async def check(self) -> None:
         """Raise ``IpfsUnreachable`` unless Kubo responds."""
-        await self._client.call("version")
+        if "Version" not in await self._client.call("version"):
+            raise IpfsUnreachable(self._client.address, "another kind of server is listening at this address")
 
     async def unreachable_reason(self) -> str | None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import random
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, TypeVar
@@ -26,6 +27,8 @@ MAX_RETRY_DELAY_S: Final = 5.0
 PAGE_SIZE: Final = 200
 #: Requests wait this many times longer for the root's store, which has no standby to take over.
 STORE_PATIENCE_FACTOR: Final = 5
+#: Many requests may be waiting for the store, so they share one warning per interval.
+_STORE_WARNING_INTERVAL_S: Final = 60.0
 #: Errors that another root of a cluster may not have.
 _ROOT_ERRORS: Final = frozenset(
     {RefusalCode.LEDGER_UNAVAILABLE, RefusalCode.IPFS_UNAVAILABLE, RefusalCode.SHUTTING_DOWN, NOT_A_ROOT}
@@ -80,6 +83,7 @@ class Connection:
         self._clock = clock
         self._rng = rng
         self._has_responded = False
+        self._store_warned_at = -math.inf
 
     def close(self) -> None:
         (self._failover or self._http).close()
@@ -154,7 +158,14 @@ class Connection:
             delay_s *= 1 + self._rng.random() / 4
             if self._clock() + delay_s > started_at + patience_s:
                 raise error
+            self._warn_of_store_outage(error)
             self._sleep(delay_s)
+
+    def _warn_of_store_outage(self, error: ApiError | ApiUnreachable) -> None:
+        is_outage = isinstance(error, ApiError) and error.code == RefusalCode.IPFS_UNAVAILABLE
+        if is_outage and self._clock() - self._store_warned_at >= _STORE_WARNING_INTERVAL_S:
+            self._store_warned_at = self._clock()
+            _log.warning("the root's IPFS node (Kubo) or bucket is not responding; retrying")
 
     def _move_from(self, failed: ApiHttp, tried: set[str]) -> bool:
         """Switch to another root if possible, and return whether the request has yet to be tried there."""

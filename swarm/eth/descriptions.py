@@ -14,8 +14,14 @@ __all__: list[str] = []
 
 
 def describe_cost(cost: JobCost) -> str:
-    """Describe a job's cost, as in "0.024 eth for 24 rewards"."""
-    return f"{format_eth(cost.cost_wei)} for {number_of(cost.rewards, 'reward')}"
+    """Describe a job's cost, as in "0.024 eth for 24 rewards (3 pending)".
+
+    A reward is pending until its payment, or the redemption of its voucher, is final. Older roots do not report this.
+    """
+    text = f"{format_eth(cost.cost_wei)} for {number_of(cost.rewards, 'reward')}"
+    if cost.paid is not None and cost.paid < cost.rewards:
+        text += f" ({cost.rewards - cost.paid:,} pending)"
+    return text
 
 
 def describe_budget(cost: JobCost) -> str | None:

@@ -29,7 +29,9 @@ _IN_TEXT: Final = compile_lazily(rf"[{_CONTROLS}]|\r(?!\n)")
 _IN_OUTPUT: Final = compile_lazily(rf"(?!\x1b\[[0-9;]{{0,64}}[mK])[{_CONTROLS}]")
 _DEFAULT_COLUMNS: Final = 80
 #: The start of a suggested command or its options, as in ``run: swarm ls``.
-_COMMAND: Final = compile_lazily(r"(?:^[ →]*|: |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)")
+_COMMAND: Final = compile_lazily(
+    r"(?:^[ →]*|(?<!^error): |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)"
+)
 
 
 def escape_text(text: str) -> str:

@@ -158,7 +158,7 @@ class Declared:
         try:
             return self.parse(text)
         except ValueError as exc:
-            display = "the secret value" if self.secret else repr(text)
+            display = "the value" if self.secret else repr(text)
             raise ConfigurationError(f"{source}: {display} is not {exc}", hint=self.help) from exc
 
 

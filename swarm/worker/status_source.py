@@ -47,6 +47,8 @@ SHOWN_EARNINGS_INTERVAL_S: Final = 3.0
 EARNINGS_INTERVAL_S: Final = 30.0
 #: The interval grows to this while no task is completed and the earnings stay the same.
 MAX_EARNINGS_INTERVAL_S: Final = 60.0
+#: One extra request follows this long after the last task. The root may cache its totals for five seconds.
+IDLE_EARNINGS_DELAY_S: Final = 6.0
 
 
 @attrs.define
@@ -72,10 +74,13 @@ class StatusSource:
         api, fetch = self._resources.api, self._resources.fetch_earnings
         min_interval_s = SHOWN_EARNINGS_INTERVAL_S if is_shown else EARNINGS_INTERVAL_S
         interval_s, asked_at, tasks_done = min_interval_s, -math.inf, 0
+        idle_at = math.inf
         while fetch is not None:
             if self._counters.tasks_done != tasks_done:
                 interval_s, tasks_done = min_interval_s, self._counters.tasks_done
-            if api.connected and api.settings.ethereum is not None and self._clock() - asked_at >= interval_s:
+                idle_at = self._clock() + IDLE_EARNINGS_DELAY_S
+            is_due = self._clock() - asked_at >= interval_s or asked_at < idle_at <= self._clock()
+            if api.connected and api.settings.ethereum is not None and is_due:
                 previous, asked_at = self._earnings, self._clock()
                 with contextlib.suppress(SwarmError):
                     self._earnings = await fetch()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.acceptance.harness import Scene, until
 from tests.acceptance.test_paid import REWARD, paying_on
 from tests.patience import TEST_TIMEOUT_S
@@ -24,5 +26,6 @@ def test_a_crawl_pays_for_its_pages_and_reports_stopping_at_its_budget(scene: Sc
         assert crawl.wait(TEST_TIMEOUT_S) == 4
         assert "over the job's budget or your allowance" in crawl.log.read_text().partition("Incomplete:")[2]
         assert len(table.read_text().splitlines()) == 1 + 5
-        assert crawl.log.read_text().endswith("Cost: 0.005 eth for 5 rewards. Budget: 0 eth left of 0.005 eth.\n")
+        output = re.sub(r" \([1-5] pending\)", "", crawl.log.read_text())  # the payments may not be final yet
+        assert output.endswith("Cost: 0.005 eth for 5 rewards. Budget: 0 eth left of 0.005 eth.\n")
         until(lambda: paid.ether(worker.address) == 5 * REWARD, "five rewards", guard=[root.process])

@@ -20,6 +20,7 @@ from swarm.storage.blocks import BlockStore
 from tests.free_port import free_port
 from tests.kubo import Kubo, running_kubo
 from tests.packs import corrupt_block
+from tests.sites import open_site, reply
 
 pytestmark = pytest.mark.asyncio
 
@@ -315,3 +316,17 @@ async def test_collect_keeps_recently_checked_blocks_of_batch(backend: Backend) 
     assert await backend.store.missing([(raw_cid(b"relied on"), 9), (raw_cid(b"on this, too"), 12)]) == []
     assert await backend.store.collect([]) == (1, 3)
     assert await absent(backend.store, *blocks) == [raw_cid(b"old")]
+
+
+async def test_other_json_server_is_not_taken_for_kubo() -> None:
+    with open_site({"/api/v0/version?offline=true": reply(b'{"jsonrpc": "2.0"}')}) as site:
+        with pytest.raises(IpfsUnreachable, match="cannot use Kubo: another kind of server") as caught:
+            async with open_kubo_store(f"/ip4/127.0.0.1/tcp/{site.port}"):
+                pass
+        assert "--ipfs" in str(caught.value.hint)
+
+
+async def test_kubo_store_opens_if_a_proxy_blocks_id() -> None:
+    with open_site({"/api/v0/version?offline=true": reply(b'{"Version": "0.38.0"}')}) as site:
+        async with open_kubo_store(f"/ip4/127.0.0.1/tcp/{site.port}") as store:
+            assert await store.peer_ids() == ()

@@ -323,6 +323,13 @@ def test_results_survive_a_store_outage(api: FakeApi, time: FakeClock, count: in
         assert [result.records for result in client.results(job)] == [({"title": "tea"},)] * count
 
 
+def test_store_outage_is_reported_once(api: FakeApi, time: FakeClock, caplog: pytest.LogCaptureFixture) -> None:
+    with fail_downloads(api, time, for_s=30) as client:
+        assert client.content(api.store(b"tea").cid) == b"tea"
+
+    assert caplog.messages == ["the root's IPFS node (Kubo) or bucket is not responding; retrying"]
+
+
 def test_long_store_outage_is_an_error_instead_of_missing_rows(api: FakeApi, time: FakeClock) -> None:
     with fail_downloads(api, time, for_s=3600) as client:
         job = client.submit(pages(1)).job

@@ -24,7 +24,7 @@ from rendezvous.ledger.cluster.registry import RootInfo, register, unregister
 from rendezvous.money.ops import ClaimSender
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, UnreachableError
 from swarm.net.bind import Bind
 from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 from tests.rendezvous.ledger_harness import World
@@ -210,7 +210,7 @@ def test_reset_needs_a_lost_contract_and_keeps_the_previous_wallet(
 
     rpc_call(operator.url, "evm_revert", snapshot)
     assert operator.deploy("--yes") == 2
-    assert "swarm-root contract reset" in capsys.readouterr().err
+    assert "and run: swarm-root contract reset --rpc URL\n" in capsys.readouterr().err
     assert operator.reset() == 0
     assert operator.show() == 0
     assert [file.read_bytes() for file in operator.data.glob("before-reset-*/wallet.json")] == [wallet]
@@ -265,3 +265,16 @@ def test_contract_is_deployed_on_a_proof_of_authority_chain(operator: Operator) 
         proxied = attrs.evolve(operator, url=proxy.url)
         assert proxied.deploy("--yes") == 0
         assert proxied.show() == 0
+
+
+def test_deploy_without_a_data_directory_suggests_a_wallet(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with open_site({}) as site:
+        assert run(["contract", "deploy", "--rpc", site.url, "--data", str(tmp_path / "root")]) == 2
+    assert "swarm-root wallet new" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("status", "problem"), [(404, "HTTP 404"), (200, "invalid JSON")])
+def test_web_server_is_not_an_ethereum_node(status: int, problem: str) -> None:
+    with open_site({"/": reply(b"<html>", status)}) as site, pytest.raises(UnreachableError, match=problem) as caught:
+        open_chain(site.url, chain_id=None)
+    assert "--rpc" in str(caught.value.hint)

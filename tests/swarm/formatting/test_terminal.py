@@ -150,3 +150,9 @@ def test_prose_is_wrapped_on_a_terminal_and_commands_are_not() -> None:
     assert lines[:3] == ["  " + " ".join(["word"] * 15), "    " + "word " * 5 + "end", ""]
     assert lines[3:] == ["to write them anyway:", f"  {command}", f"  {command}"]
     assert fit(text, io.StringIO()) == text
+
+
+def test_an_error_that_starts_with_an_option_is_prose() -> None:
+    controller, terminal = os.openpty()
+    with open(controller), open(terminal, "w") as stream:
+        assert fit("error: --rpc: " + "word " * 20, stream).startswith("error: --rpc: word")
