@@ -13,6 +13,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from rendezvous.api.http.envelope import error_response
 from rendezvous.api.http.request import Call, Query
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
@@ -96,7 +97,7 @@ async def queue(server: ApiServer, call: Call) -> QueueView:
     )
 
 
-async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse | Refusal:
+async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse:
     """Export unfinished jobs as JSON Lines.
 
     Each line is a task with its ``id``, ``job``, ``owner`` and ``status``. Its ``state`` holds the job's settings and
@@ -116,7 +117,7 @@ async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse | Re
         if not response.prepared:
             if isinstance(exc, IpfsUnreachable):
                 message = f"cannot read the store: {exc}; check the IPFS node or the bucket, and export again"
-                return Refusal(RefusalCode.IPFS_UNAVAILABLE, message, RETRY_AFTER_OUTAGE_S)
+                return error_response(Refusal(RefusalCode.IPFS_UNAVAILABLE, message, RETRY_AFTER_OUTAGE_S))
             raise
         if call.request.transport is not None:  # it is too late for an error response, and the file must not look whole
             call.request.transport.abort()
