@@ -13,6 +13,7 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import Final, Protocol
 
 import msgspec
@@ -88,9 +89,8 @@ class Offers:
     @property
     def are_needed(self) -> bool:
         """False if there is neither gossip nor a choice of workers, so that a direct notice does the same sooner."""
-        return self._fleet.live_count() > 1 or any(
-            self._is_in_mesh(worker) or worker.takes_only_offers for worker in self._fleet.live()
-        )
+        workers = list(islice(self._fleet.live(), 2))
+        return len(workers) > 1 or any(self._is_in_mesh(worker) or worker.takes_only_offers for worker in workers)
 
     @property
     def is_busy(self) -> bool:
