@@ -185,12 +185,16 @@ class JobReader(LazyRunReader):
         counts: dict[int, dict[str, int]] = {number: {} for number in numbers}
         sizes: dict[int, int | None] = {}
         job_numbers = list(counts)
+        # One commit queues a crawl's revisits and clears ``asked_to``. Separate queries could see neither.
+        revisiting: dict[int, bool] = {}
         sql = """
-            SELECT job, status, tasks, result_bytes FROM job_counts
-            WHERE tasks > 0 AND job IN (SELECT value FROM json_each(:jobs))
+            SELECT job, status, tasks, result_bytes,
+                (SELECT asked_to FROM crawls WHERE crawls.job = job_counts.job) AS asked_to
+            FROM job_counts WHERE tasks > 0 AND job IN (SELECT value FROM json_each(:jobs))
         """
         for row in self._database.rows(sql, jobs=job_numbers):
             counts[row.job][row.status] = row.tasks
+            revisiting[row.job] = row.asked_to is not None
             if row.status == Status.COMPLETED:
                 sizes[row.job] = row.result_bytes
         crawls, warnings, repairs = self._read_crawler_state(job_numbers)
@@ -212,8 +216,7 @@ class JobReader(LazyRunReader):
                 created_at=jobs[number].created_at,
                 total=sum(tasks.values()),
                 counts=tasks,
-                done=tasks.keys() <= TERMINAL
-                and not (jobs[number].is_open or (number in crawls and crawls[number].looks_back)),
+                done=tasks.keys() <= TERMINAL and not (jobs[number].is_open or revisiting.get(number)),
                 name=jobs[number].name,
                 settle=Settle(jobs[number].settle or Settle.TASK),
                 crawl=crawls.get(number),

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -268,3 +270,28 @@ def test_frequent_queries_use_indexes(read: Callable[[LedgerReader], Any], tmp_p
     for plan in query_plans(world, read):
         assert "SCAN" not in plan.replace("SCAN CONSTANT ROW", ""), plan
     world.close()
+
+
+def test_crawl_is_not_done_if_it_revisits_pages_while_it_is_read(tmp_path: Path) -> None:
+    world = World(tmp_path / "ledger.sqlite")
+    world.submit(new_task(), job="crawl")
+    with world.reading.connect() as connection:
+        reading = connection.connection.driver_connection
+    with closing(sqlite3.connect(tmp_path / "ledger.sqlite", isolation_level=None)) as writer:
+        writer.execute("UPDATE job_counts SET status = 'completed' WHERE tasks > 0")
+        writer.execute(
+            "INSERT INTO crawls (job, rules, reached, pages, left_out, asked_to) "
+            "SELECT n, ?, '[]', 1, '{}', 0 FROM jobs",
+            ['{"start": ["https://site.test/"]}'],
+        )
+
+        def revisit(statement: str) -> None:
+            if "left_out" in statement:  # the counts have been read
+                writer.execute("UPDATE job_counts SET status = 'pending' WHERE tasks > 0")
+                writer.execute("UPDATE crawls SET asked_to = NULL")
+
+        reading.set_trace_callback(revisit)
+        view = world.reader.job("crawl")
+    world.close()
+
+    assert (view.counts, view.crawl.looks_back, view.done) == ({"completed": 1}, False, False)
