@@ -33,6 +33,7 @@ from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
 from scripts.dev.findings_page import findings
+from scripts.dev.obstacles_page import obstacles
 from swarm.cli.commands import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.pause import pause, resume
@@ -304,6 +305,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "metrics.md": metrics,
     "errors.md": errors,
     "findings.md": findings,
+    "obstacles.md": obstacles,
     "python.md": python,
 }
 

@@ -8,8 +8,11 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``planning`` and ``preparing``: the pickling of calls.
 - ``replay`` and ``shortcut``: the reuse of results, and the shortest calls.
 - ``scheduler``, ``groups`` and ``sharing``: the waiting calls, their groups, and their division between lanes.
-- ``lanes``: this machine's processes, and the transfer of code, files, output and results to and from a job.
-- ``placement``: the choice of lanes.
+- ``sending``: the code, globals and files that workers get.
+- ``lanes`` and ``job``: this machine's processes, and the workers and tasks of a job.
+- ``receiving``: the results, files and output of workers.
+- ``keys`` and ``recorder``: the calls in the journal.
+- ``routing``, ``placement`` and ``reasons``: the decision where a call may run, and every reason to keep it here.
 - ``hosts``: ``--on``, which starts workers through ``ssh`` or a scheduler.
 - ``pickles``: the search for the globals that calls use.
 - ``guest``: the code that runs only in a child process.

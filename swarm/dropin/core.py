@@ -13,32 +13,32 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
 
+from swarm.dropin.calls import Call, Receiver, Series
+from swarm.dropin.counts import POOLS
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.own import Chunk
 from swarm.dropin.lanes.base import Lane
-from swarm.dropin.lanes.calls import Call, Receiver, Series
-from swarm.dropin.lanes.counts import POOLS
 from swarm.dropin.lanes.helpers import HelperLane
-from swarm.dropin.lanes.names import name_function
 from swarm.dropin.lanes.own import OwnLane
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.recorder import Recorder, open_runs
 from swarm.dropin.loading import load
-from swarm.dropin.notices import NOTICES, explain_error
+from swarm.dropin.names import name_function
 from swarm.dropin.options import Options
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub
 from swarm.dropin.planning import Planner
+from swarm.dropin.pool import PoolSettings
 from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.recorder import Recorder, open_runs
 from swarm.dropin.replay import Replay
+from swarm.dropin.routing import Router
 from swarm.dropin.scheduler import Scheduler
 from swarm.dropin.shortcut import Shortcut
 from swarm.errors import ConfigurationError
 from swarm.pool.processes import PROCESSES_VARIABLE, Processes, close_in_process
 
 if TYPE_CHECKING:
-    from swarm.dropin.lanes.sending import Sender
+    from swarm.dropin.sending.sender import Sender
 
 __all__: list[str] = []
 
@@ -98,7 +98,10 @@ class Core:
         self.starts_here = placement.starts_here
         self._recorder: Final = Recorder(runs, is_resumed=options.resumes)
         layout = build_layout(options.files, options.read, lists_empty=not placement.starts_here)
-        self._pool: Final = PoolSettings(_omit_display_lock(processes), options, placement, layout, self._recorder)
+        router = Router(placement, is_ordered=processes.max_workers == 1)
+        self._pool: Final = PoolSettings(
+            _omit_display_lock(processes), options, placement, layout, self._recorder, router
+        )
         self._program = self._read_globals()
         self.own: Final = OwnLane(
             processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool
@@ -254,7 +257,7 @@ class Core:
     def _create_scheduler(self) -> Scheduler:
         workers: Lane | None = None
         if not self.starts_here:
-            self._sender = load("swarm.dropin.lanes.sending").Sender(self._pool, self._program)
+            self._sender = load("swarm.dropin.sending.sender").Sender(self._pool, self._program)
             _register_exit_again()
             workers = self._sender.lane
         elif self._pool.placement is Placement.BOTH and self._pool.processes.max_workers != 1:
@@ -311,9 +314,7 @@ class Core:
             try:
                 return self._preparer.prepare(piece, self._sender, held_bytes)
             except UnsendableCall as exc:
-                if not self._pool.placement.falls_back:
-                    raise exc.args[0] from None
-                NOTICES.add(explain_error(f"A call of {subject}", exc.args[0]), key=f"{subject} has a secret")
+                self._pool.router.keep_secret(name_function(piece.chunk.get_function()), exc.args[0])
             except (NeedsThisMachine, ConfigurationError) as exc:
                 self._stay_here(subject, exc)
         try:
@@ -321,7 +322,7 @@ class Core:
         except NeedsThisMachine as exc:
             self._shares_objects = True
             if self._helpers is not None:
-                NOTICES.add(explain_error(subject, exc))
+                self._pool.router.keep_pool(subject, exc)
             return [], {}
 
     def _pickle_together(self, piece: Piece) -> tuple[list[Call], dict[int, Exception]]:
@@ -341,12 +342,14 @@ class Core:
     def _stay_here(self, subject: str, reason: NeedsThisMachine | ConfigurationError) -> None:
         """Give all later calls to the own lane, or raise the reason if that is not allowed."""
         assert self._sender is not None  # noqa: S101
-        may_stay = self._pool.placement.falls_back and not self._sender.is_refused
-        if isinstance(reason, ConfigurationError) and not may_stay:
+        try:
+            if isinstance(reason, ConfigurationError) and self._sender.is_refused:
+                raise reason
+            self._pool.router.keep_pool(subject, reason)
+        except ConfigurationError:
             self._error = reason  # a later call would lack the globals that were refused
-            raise reason
+            raise
         self.starts_here = True
-        NOTICES.add(explain_error(subject, reason))
         if not self.own.uses_loky:
             self.own.wake()
 

@@ -14,11 +14,11 @@ from concurrent.futures import Executor, Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
 
+from swarm.dropin.calls import FutureReceiver, Receiver, Series
 from swarm.dropin.core import Core
+from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.guest.own import Chunk
-from swarm.dropin.lanes.calls import FutureReceiver, Receiver, Series
-from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
 from swarm.pool.processes import Processes
 

@@ -11,8 +11,8 @@ from typing import Final
 import attrs
 
 from swarm.content.scalars import MAX_VALUE_BYTES
+from swarm.dropin.calls import Call
 from swarm.dropin.lanes.base import Group
-from swarm.dropin.lanes.calls import Call
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, MIN_PART_BYTES, Part
 
 __all__: list[str] = []

@@ -19,13 +19,13 @@ from joblib.executor import get_memmapping_executor
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 from joblib.parallel import BatchedCalls, FallbackToBackend, LokyBackend, MultiprocessingBackend, SequentialBackend
 
+from swarm.dropin.calls import ChunkReceiver, Series, finish_future
 from swarm.dropin.core import Core
 from swarm.dropin.guest import own
 from swarm.dropin.guest.bindings import search_libraries
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.lanes.calls import ChunkReceiver, Series, finish_future
-from swarm.dropin.lanes.names import name_function
 from swarm.dropin.loading import Reference
+from swarm.dropin.names import name_function
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.placement import Placement, choose_placement
 from swarm.dropin.preparing import MAX_HELD_BYTES

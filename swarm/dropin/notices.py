@@ -8,8 +8,6 @@ from contextvars import ContextVar
 from typing import Final
 
 from swarm.content.environment import Kind
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
-from swarm.errors import SwarmError
 from swarm.pool.notices import Notices
 
 __all__: list[str] = []
@@ -71,19 +69,3 @@ def add_caveat(difference: str, remedy: str = "") -> None:
         NOTICES.add(message)
     else:
         caveats.held[message] = None
-
-
-def explain_stay(subject: str, reason: str, remedy: str = "") -> str:
-    """Return the notice for calls that run on this machine. The reason ends with a colon if details follow it."""
-    ending = "" if "\n" in reason else "."
-    return f"{subject} runs on this machine, because {reason}{ending}\n{remedy}".rstrip()
-
-
-def explain_error(subject: str, error: BaseException) -> str:
-    """Return the notice for calls that run on this machine because they cannot be sent."""
-    if isinstance(error, NeedsThisMachine):
-        return explain_stay(subject, f"its pool uses {error}")
-    details = [repr(error)]
-    if isinstance(error, SwarmError):
-        details = [line for line in f"{error}\n{error.hint or ''}".splitlines() if line and line != LOCAL_HINT]
-    return explain_stay(subject, "\n\t".join(["workers cannot help:", *details]))

@@ -16,17 +16,19 @@ from concurrent.futures import Future
 from types import ModuleType
 from typing import Any, Final
 
+from swarm.dropin import reasons
+from swarm.dropin.calls import FutureReceiver
 from swarm.dropin.core import Core, finish_first_at_exit
+from swarm.dropin.counts import POOLS
 from swarm.dropin.executor import map_calls
 from swarm.dropin.guest import own
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.lanes.calls import FutureReceiver
-from swarm.dropin.lanes.counts import POOLS
 from swarm.dropin.loading import Reference
-from swarm.dropin.notices import NOTICES, explain_stay
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import parse_options
 from swarm.dropin.placement import LAUNCH, Placement, choose_placement
 from swarm.dropin.process_pool import Pool
+from swarm.dropin.reasons import Obstacle
 from swarm.pool.processes import Processes
 
 __all__: list[str] = []
@@ -59,11 +61,11 @@ def replace_multiprocess(module: Any) -> None:
     standard.__new__ = staticmethod(create)
 
 
-def _find_dill_obstacle(context: Any) -> str | None:
+def _find_dill_obstacle(context: Any) -> Obstacle | None:
     if (method := context.get_start_method()) != "fork":
-        return f"it starts its processes with {method}"
+        return reasons.START_METHOD.about(method)
     settings = getattr(sys.modules.get("dill"), "settings", {})
-    return next((f"it uses dill's setting {name}" for name in ("recurse", "byref") if settings.get(name)), None)
+    return next((reasons.DILL_SETTING.about(name) for name in ("recurse", "byref") if settings.get(name)), None)
 
 
 def replace_loky(module: ModuleType) -> None:
@@ -116,16 +118,16 @@ def replace_loky(module: ModuleType) -> None:
     standard.shutdown = shutdown
 
 
-def _find_loky_obstacle(executor: Any, module: ModuleType) -> str | None:
+def _find_loky_obstacle(executor: Any, module: ModuleType) -> Obstacle | None:
     reusable = sys.modules[f"{module.__package__}.reusable_executor"]._ReusablePoolExecutor
     if reason := _describe_subclass(type(executor), [module.ProcessPoolExecutor, reusable]):
         return reason
     if (method := executor._context.get_start_method()) != "loky":
-        return f"it starts its processes with {method}"
+        return reasons.START_METHOD.about(method)
     if executor._call_queue._reducers or executor._result_queue._reducers:
-        return "it has its own reducers"
+        return reasons.LOKY_REDUCERS
     # Workers load the globals again for each map, which would undo its work.
-    return None if executor._initializer is None else "it has an initializer"
+    return None if executor._initializer is None else reasons.LOKY_INITIALIZER
 
 
 class _LokyCalls:
@@ -208,11 +210,11 @@ def _run_in_loky(executor: Any, flags: Any, task: own.Task) -> Any:
     return future
 
 
-def _describe_subclass(kind: type, known: list[type]) -> str | None:
-    return None if kind in known else f"{kind.__qualname__} is a subclass of {known[0].__name__}"
+def _describe_subclass(kind: type, known: list[type]) -> Obstacle | None:
+    return None if kind in known else reasons.POOL_SUBCLASS.about(kind.__qualname__, known[0].__name__)
 
 
-def _may_move(subject: str, obstacle: str | None) -> bool:
+def _may_move(subject: str, obstacle: Obstacle | None) -> bool:
     """Return whether a new pool may use workers. If not, say why, unless the user has not asked for any."""
     POOLS.count += 1
     options = parse_options()
@@ -221,7 +223,7 @@ def _may_move(subject: str, obstacle: str | None) -> bool:
     if LAUNCH.is_local or (is_allowed and not has_workers):
         return False
     if obstacle is None and not is_allowed:
-        obstacle = "such pools use workers only with --with-local or --on"
+        obstacle = reasons.NOT_REQUESTED
     if obstacle is not None:
-        NOTICES.add(explain_stay(subject, obstacle))
+        NOTICES.add(obstacle.explain(subject))
     return obstacle is None

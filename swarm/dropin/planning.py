@@ -6,10 +6,10 @@ import time
 from types import SimpleNamespace
 from typing import Any, Final
 
+from swarm.dropin.calls import Series
 from swarm.dropin.guest.own import Chunk, Invocation
-from swarm.dropin.lanes.calls import Series
-from swarm.dropin.lanes.names import name_function
 from swarm.dropin.lanes.own import OwnLane
+from swarm.dropin.names import name_function
 from swarm.dropin.preparing import MAX_HELD_BYTES, Preparer
 from swarm.dropin.scheduler import Scheduler
 

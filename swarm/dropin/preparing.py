@@ -19,30 +19,31 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cachetools import LRUCache
 
+from swarm.dropin import reasons
+from swarm.dropin.calls import Call, Context, Receiver, Series
 from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
-from swarm.dropin.lanes.calls import Call, Context, Receiver, Series
-from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
-from swarm.dropin.lanes.inheritance import Inheritance
-from swarm.dropin.lanes.names import name_function, unwrap_partial
+from swarm.dropin.keys.fingerprints import Basis, list_dependencies
+from swarm.dropin.keys.inheritance import Inheritance
 from swarm.dropin.lanes.own import OwnLane
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.notices import NOTICES, add_caveat, explain_stay
+from swarm.dropin.names import name_function, unwrap_partial
+from swarm.dropin.notices import NOTICES, add_caveat
 from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import changes_when_used
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
 from swarm.dropin.pickles.reducers import reduce_argument
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.shared_arguments import MAX_MEMBERS, Change, describe_shape, find_change, list_shared
 from swarm.dropin.placement import Placement
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.variables import list_variables
 
 if TYPE_CHECKING:
-    from swarm.dropin.lanes.sending import Sender
+    from swarm.dropin.sending.sender import Sender
 
 __all__: list[str] = []
 
@@ -179,7 +180,7 @@ class Preparer:
                 original=invocation if self._own.uses_loky else None,
                 copied=pickler.copied,
                 change=series.change,
-                place=offset,
+                offset=offset,
             )
             calls.append(call)
             self._inheritance.identify(call, invocation, sent)
@@ -242,12 +243,11 @@ class Preparer:
 
     def _report_returned(self, function: str, name: str) -> None:
         """Explain calls whose results are one object in a standard pool. A worker copies each result at once."""
-        difference = f"changes and returns {name}, which the calls of a chunk share"
-        remedy = "Give each call its own copy."
+        obstacle = reasons.RETURNED_ARGUMENT.about(name)
         if self._pool.placement.falls_back:
-            NOTICES.add(explain_stay(f"{function}()", f"it {difference}", remedy))
+            NOTICES.add(obstacle.explain(f"{function}()"))
         elif self._pool.placement is not Placement.HERE:
-            add_caveat(f"{function}() {difference}.", remedy)
+            add_caveat(f"{function}() changes and returns {name}, which the calls of a chunk share.", obstacle.remedy)
 
     def _is_stateless(self, chunk: Chunk, series: Series) -> bool:
         function = unwrap_partial(chunk.function)

@@ -23,11 +23,11 @@ from multiprocessing.pool import CLOSE, RUN, TERMINATE
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
+from swarm.dropin.calls import ChunkReceiver, Receiver, Series
 from swarm.dropin.core import Core
+from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.guest.own import Chunk
-from swarm.dropin.lanes.calls import ChunkReceiver, Receiver, Series
-from swarm.dropin.lanes.counts import MapCount
 from swarm.dropin.options import parse_options
 from swarm.dropin.preparing import SAMPLE_CALLS
 from swarm.pool.log import POOL_LOG

@@ -11,17 +11,17 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from swarm.dropin.calls import Call
 from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.recorder import Recorder, announce_changes, count_reused, explain
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.recorder import Recorder, announce_changes, count_reused, explain
 from swarm.dropin.resuming.records import TaskKey, is_own_task
 from swarm.dropin.resuming.runs import Attempt
 from swarm.dropin.scheduler import Scheduler
 
 if TYPE_CHECKING:
-    from swarm.dropin.lanes.earlier import EarlierResults
+    from swarm.dropin.sending.earlier import EarlierResults
 
 __all__: list[str] = []
 
@@ -126,7 +126,7 @@ class Replay:
         if not any(finished):
             return
         tasks = set.intersection(
-            *({one.task for one in attempts if one.place == place} for place, attempts in enumerate(finished))
+            *({one.task for one in attempts if one.offset == offset} for offset, attempts in enumerate(finished))
         )
         for call in chunk:
             if not tasks:
@@ -171,9 +171,9 @@ class Replay:
             except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
                 return f"their results cannot be read ({exc})"
         values = self._values[1]
-        if attempt.place >= len(values):  # its group has ended before it
+        if attempt.offset >= len(values):  # its group has ended before it
             return None
-        return lambda: (True, values[attempt.place])
+        return lambda: (True, values[attempt.offset])
 
     def _find_sent(self, call: Call, attempt: Attempt) -> Reader | str | None:
         if self._needs_delivered and attempt.task not in self._recorder.runs.delivered:
@@ -191,7 +191,7 @@ class Replay:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
             NOTICES.add(_LOCAL_NOTICE)
-            local_tasks.print_output(attempt.task, attempt.place)
+            local_tasks.print_output(attempt.task, attempt.offset)
         outcome = read()
         count_reused()
         return outcome

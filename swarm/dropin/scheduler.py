@@ -17,12 +17,12 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
 
 from swarm.dropin import sharing
+from swarm.dropin.calls import Call
+from swarm.dropin.counts import MapCount, Work
 from swarm.dropin.groups import Pace, can_join, take_group, take_last_group, take_own_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.counts import MapCount, Work
 from swarm.dropin.notices import add_caveat
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.reasons import NeedsThisMachine
 from swarm.pool.futures import contain_callback_errors
 
 __all__: list[str] = []
@@ -379,7 +379,7 @@ class Scheduler:
     def _start(self, lane: Lane, group: Group, endings: _Endings) -> None:
         self._lanes[lane][group] = None
         first = group.calls[0]
-        if first.change is not None and first.place:
+        if first.change is not None and first.offset:
             add_caveat(
                 f"{group.name}() changes {first.change.name}, which the calls of a chunk share, "
                 "but some of them have run separately.",

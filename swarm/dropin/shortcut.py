@@ -10,8 +10,8 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
+from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.guest.own import Chunk, Invocation, Reply
-from swarm.dropin.lanes.counts import OWN_WORK
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.scheduler import Scheduler
 

@@ -250,7 +250,7 @@ def f(number):
     path, new = pathlib.Path(f"results/{{number}}"), 0
     {statements}
 os.mkdir("results")
-unchecked = sys.modules["swarm.dropin.lanes.counts"].POOLS.unchecked
+unchecked = sys.modules["swarm.dropin.counts"].POOLS.unchecked
 was_offered = False
 with multiprocessing.Pool(2) as pool:
     for start in itertools.count(step=40):

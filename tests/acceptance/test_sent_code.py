@@ -24,7 +24,7 @@ from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.locations import Location
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
 from swarm.dropin.encoding.loggers import describe_logging
-from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.receiving.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask, Requires

@@ -1,7 +1,7 @@
-"""The places where calls run, and the transfer of their files, output and results.
+"""The lanes, which run groups of calls.
 
-``base`` is what the scheduler sees of a lane. ``job`` runs groups as the tasks of a job, and ``fallback`` runs those
-that need a withheld variable on this machine.
+``base`` is what the scheduler sees of a lane. ``own`` has the program's processes, and ``job`` runs groups as the tasks
+of a job. ``helpers`` wraps that lane when both share the calls, so that the program never waits for the network.
 """
 
 __all__: list[str] = []

@@ -9,8 +9,8 @@ from typing import Any
 
 import attrs
 
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.counts import Work
+from swarm.dropin.calls import Call
+from swarm.dropin.counts import Work
 
 __all__: list[str] = []
 

@@ -16,22 +16,22 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
+from swarm.dropin import reasons
+from swarm.dropin.calls import Call, Receiver
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.lanes.calls import Call, Receiver
-from swarm.dropin.lanes.counts import POOLS
-from swarm.dropin.lanes.pool import PoolSettings
 from swarm.dropin.loading import load
-from swarm.dropin.notices import NOTICES, explain_error
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ApiUnreachable, ConfigurationError
 from swarm.pool.processes import BROKER
 
 if TYPE_CHECKING:
-    from swarm.dropin.lanes.earlier import EarlierResults
-    from swarm.dropin.lanes.sampler import Sampler
-    from swarm.dropin.lanes.sending import Sender
-    from swarm.dropin.lanes.shipment import Shipment
+    from swarm.dropin.job.shipment import Shipment
+    from swarm.dropin.sending.earlier import EarlierResults
+    from swarm.dropin.sending.sampler import Sampler
+    from swarm.dropin.sending.sender import Sender
 
 __all__: list[str] = []
 
@@ -112,9 +112,7 @@ class HelperLane(Lane):
         return 0 if self._sender is None else self._sender.lane.abandoned
 
     def accepts(self, call: Call) -> bool:
-        if call.is_staying or not call.is_prepared or call.context.name in POOLS.differing:
-            return False
-        return self._sender is None or self._sender.lane.accepts(call)
+        return self._pool.router.admits(call) if self._sender is None else self._sender.lane.accepts(call)
 
     def connect(self) -> None:
         with self._lock, contextlib.suppress(RuntimeError):  # no thread can start while Python exits
@@ -207,7 +205,7 @@ class HelperLane(Lane):
         try:
             sender = self._open()
             self._connected.set_result(sender)
-            self._sampler = load("swarm.dropin.lanes.sampler").Sampler(sender)
+            self._sampler = load("swarm.dropin.sending.sampler").Sampler(sender)
             _threads.add(threading.current_thread())
             sender.count_processes()
             self._is_ready = True
@@ -227,7 +225,7 @@ class HelperLane(Lane):
         if BROKER:
             BROKER[0]().wake()  # it starts while this process loads its own part
         while True:
-            sender: Sender = load("swarm.dropin.lanes.sending").Sender(self._pool, self.program)
+            sender: Sender = load("swarm.dropin.sending.sender").Sender(self._pool, self.program)
             sender.dispatcher.on_poll = self.on_poll
             sender.dispatcher.ignore_at_exit()
             self._sender = sender
@@ -254,7 +252,7 @@ class HelperLane(Lane):
             for call in group.calls:
                 sender.check_call(group.name, (first.context.function, *call.parts), call.data)
         except ConfigurationError as exc:
-            NOTICES.add(explain_error(f"A call of {group.name}()", exc), key=f"{group.name} has a secret")
+            self._pool.router.keep_secret(group.name, exc)
             self._finish(group, Outcome(staying=range(len(group.calls))))
             return
         if first.map_key is None and group.calls[-1].chunk > self._listed_chunk:  # own calls may have written files
@@ -265,7 +263,7 @@ class HelperLane(Lane):
         except (NeedsThisMachine, ConfigurationError) as exc:
             if sender.program.is_released:  # its calls have finished meanwhile
                 return
-            NOTICES.add(explain_error(f"{group.name}()", exc))
+            self._pool.router.keep_pool(f"{group.name}()", exc)
             raise _Explained from exc
         sender.share([first.context.function, *(part for call in group.calls for part in call.parts)])
         self._start(sender, group, shipment)
@@ -324,7 +322,7 @@ class HelperLane(Lane):
         if not self._connected.done():
             self._connected.set_exception(error)
         if not (self._closed.is_set() or isinstance(error, _Explained) or not threading.main_thread().is_alive()):
-            NOTICES.add(explain_error("The program", error), key="no workers")
+            NOTICES.add(reasons.describe_error(error).explain("The program"), key="no workers")
         while not self._closed.is_set():  # the scheduler may be about to offer another one
             for group, offer in list(self._offers.items()):
                 if offer.sent is None:

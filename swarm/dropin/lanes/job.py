@@ -16,19 +16,19 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.content.environment import OWN_PYTHON
+from swarm.dropin import reasons
+from swarm.dropin.calls import Call
+from swarm.dropin.counts import WORK, count_progress
+from swarm.dropin.job.overdue import OverdueGroups, list_separators
+from swarm.dropin.job.shipment import Shipment
+from swarm.dropin.job.swarms import OtherMachines, ThisMachine
+from swarm.dropin.job.tasks import draft_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.counts import WORK, count_progress
-from swarm.dropin.lanes.gaps import describe_variable
-from swarm.dropin.lanes.overdue import OverdueGroups, list_separators
-from swarm.dropin.lanes.places import OtherMachines, ThisMachine
-from swarm.dropin.lanes.recorder import Recorder
-from swarm.dropin.lanes.returned_files import Author
-from swarm.dropin.lanes.routes import Outcomes, PickledRoute, SentPickledRoute
-from swarm.dropin.lanes.shipment import Shipment
-from swarm.dropin.lanes.tasks import draft_group
-from swarm.dropin.notices import NOTICES, explain_stay
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.notices import NOTICES
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.receiving.returned_files import Author
+from swarm.dropin.receiving.routes import Outcomes, PickledRoute, SentPickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import Run
@@ -72,16 +72,17 @@ class _TaskFuture(CallFuture[Result]):
 class JobLane(Lane):
     """A job's workers."""
 
-    def __init__(self, place: OtherMachines | ThisMachine, dispatcher: Dispatcher, recorder: Recorder) -> None:
+    def __init__(self, swarm: OtherMachines | ThisMachine, dispatcher: Dispatcher, pool: PoolSettings) -> None:
         #: A withheld variable that each function has looked for. A worker of 0.4.0 reports that only once, so none of
         #: the function's later results counts.
         self._missed: Final[dict[str, str]] = {}
         #: The least time that a task has taken beside its calls, and the time of the first result.
         self._round_trip_s = math.inf
         self._warm_at = math.inf
-        self._place: Final = place
+        self._swarm: Final = swarm
         self._dispatcher: Final = dispatcher
-        self._recorder: Final = recorder
+        self._recorder: Final = pool.recorder
+        self._router: Final = pool.router
         self._lock: Final = threading.RLock()
         self._numbers: Final = itertools.count()
         self._running: Final[dict[Group, _Attempts]] = {}
@@ -92,12 +93,12 @@ class JobLane(Lane):
 
     @property
     def size(self) -> int:
-        return self._place.size
+        return self._swarm.size
 
     @property
     def round_trip_s(self) -> float:
         if self._round_trip_s == math.inf:
-            return min(_MAX_ROUND_TRIP_S, _REQUESTS_PER_TASK * self._place.round_trip_s)
+            return min(_MAX_ROUND_TRIP_S, _REQUESTS_PER_TASK * self._swarm.round_trip_s)
         return min(_MAX_ROUND_TRIP_S, self._round_trip_s)
 
     @property
@@ -109,13 +110,10 @@ class JobLane(Lane):
         return self._dispatcher.connected.result().run
 
     def accepts(self, call: Call) -> bool:
-        gaps = self._place.gaps
-        if call.is_staying or self._place.lacks_python:
-            return False
-        return gaps is None or call.context.name not in gaps.stopped
+        return self._router.admits(call) and not self._swarm.lacks_python
 
     def run(self, group: Group, finish: Finish) -> None:
-        if group.name in self._missed and self._place.gaps is None:
+        if group.name in self._missed and self._swarm.gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
         with self._lock:
             attempts = _Attempts(group, finish)
@@ -146,7 +144,7 @@ class JobLane(Lane):
                     self._samples.discard(task)
             if route.find_missed_variable(result) or route.find_gap(result):
                 raise NeedsThisMachine
-            return Outcomes(route, result, self._place.stream)
+            return Outcomes(route, result, self._swarm.stream)
 
         return wait
 
@@ -174,7 +172,7 @@ class JobLane(Lane):
             task.future.add_done_callback(functools.partial(self._finish_abandoned, task))
 
     def watch(self, group: Group, finish: Finish) -> Finish:
-        gaps = self._place.gaps
+        gaps = self._swarm.gaps
         if gaps is None or not any(call.is_staying for call in group.calls):
             return finish
 
@@ -196,7 +194,7 @@ class JobLane(Lane):
 
     def build_reader(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> Reader:
         author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
-        return functools.partial(outcomes.read, index, author, self._place.gaps)
+        return functools.partial(outcomes.read, index, author, self._swarm.gaps)
 
     def check_open(self) -> None:
         self._dispatcher.check_open()
@@ -212,22 +210,22 @@ class JobLane(Lane):
                 unfinished=submitted - finished,
                 processes=self.size,
             )
-            self._place.recount(self.get_run())
-            if self._place.lacks_python:
+            self._swarm.recount(self.get_run())
+            if self._swarm.lacks_python:
                 self._return_groups()
-            elif self._place.are_isolated and not self._place.is_sharing and self.size > 1:
+            elif self._swarm.are_isolated and not self._swarm.is_sharing and self.size > 1:
                 self._split_overdue()
 
     def use_idle(self) -> None:
         """Copy the tasks of workers that are slow or offline."""
-        if self._place.stragglers is None:
+        if self._swarm.stragglers is None:
             return
         with self._lock:
             running = list(self._running.values())
             idle = self.size - sum(not task.future.done() for one in running for task in one.tasks)
             by_task = {task: one for one in running if len(one.tasks) == 1 and (task := one.tasks[0].task_id)}
         tasks = {task: (one.group.name, len(one.group.calls)) for task, one in by_task.items()}
-        for task, slow in self._place.stragglers.select(self.get_run(), tasks, idle).items():
+        for task, slow in self._swarm.stragglers.select(self.get_run(), tasks, idle).items():
             with self._lock:
                 if not by_task[task].is_decided:
                     self._send(by_task[task], avoids=slow)
@@ -273,8 +271,7 @@ class JobLane(Lane):
                 self._dispatcher.cancel(task)
 
     def _return_groups(self) -> None:
-        remedy = f"To let workers help, their owners can run 'uv python install {OWN_PYTHON}', and restart them."
-        NOTICES.add(explain_stay("The pool", f"no worker can get Python {OWN_PYTHON}", remedy))
+        NOTICES.add(reasons.MISSING_PYTHON.about(OWN_PYTHON).explain("The pool"))
         for group in list(self._running):
             if attempts := self._withdraw(group):
                 attempts.finish(Outcome(staying=range(len(group.calls))))
@@ -344,16 +341,17 @@ class JobLane(Lane):
 
     def _discard(self, group: Group, route: PickledRoute, key: TaskKey, result: Result) -> Outcome | None:
         """Return the outcome of a task whose worker has lacked something, or None if the task counts."""
-        gaps = self._place.gaps
+        gaps = self._swarm.gaps
         if variable := route.find_missed_variable(result):
             self._missed.setdefault(group.name, variable)
-        gap = describe_variable(self._missed[group.name]) if group.name in self._missed else route.find_gap(result)
+        missed = self._missed.get(group.name)
+        gap = reasons.WITHHELD_VARIABLE.about(missed) if missed else route.find_gap(result)
         if gap is None:
             return None
         self._recorder.record_discarded(key)
         if gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
-        gaps.report(group.name, gap)
+        self._router.keep_call(group.name, gap)
         if group.name in self._missed and not gaps.is_isolated(result):  # its effects must not happen twice
             raise _describe_missed(group.name, self._missed[group.name])
         return Outcome(staying=() if gap.is_repaired else range(len(group.calls)))
@@ -369,15 +367,15 @@ class JobLane(Lane):
         calls = attempts.group.calls
         used = attempts.tasks[0].route
         assert isinstance(used, PickledRoute)  # noqa: S101
-        outcomes = Outcomes(used, result, self._place.stream)
+        outcomes = Outcomes(used, result, self._swarm.stream)
         self._recorder.record_delivered(key, calls[0].position, outcomes.environment)
         self._measure(attempts.group, outcomes.took_s)
         indexes = range(len(calls))
         suspects: set[int] = set()
         if outcomes.count:
             indexes = indexes[: outcomes.count]
-            if self._place.stragglers is not None:
-                self._place.stragglers.record_result(used.name, result, len(indexes))
+            if self._swarm.stragglers is not None:
+                self._swarm.stragglers.record_result(used.name, result, len(indexes))
             suspects.update(outcomes.list_doubtful(has_new_packages=used.refresh() is not used))
             suspects.intersection_update(indexes[1:])  # the failure of the first call is the task's own
         elif len(calls) > 1 and self._may_split(result):
@@ -396,9 +394,9 @@ class JobLane(Lane):
 
     def _may_split(self, result: Result) -> bool:
         """Return whether one call may have failed a whole task, and whether it is free to find out which."""
-        if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._place.is_sharing:
+        if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._swarm.is_sharing:
             return False
-        return not self._place.job_options.reward_wei
+        return not self._swarm.job_options.reward_wei
 
 
 def _read_pickles(call: Call) -> Iterator[bytes]:

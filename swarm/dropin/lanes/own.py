@@ -12,19 +12,19 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, Final
 
+from swarm.dropin.calls import Call, index_parts
+from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.bindings import search_libraries
 from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task, pickle_as_standard
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome
-from swarm.dropin.lanes.calls import Call, index_parts
-from swarm.dropin.lanes.counts import OWN_WORK
-from swarm.dropin.lanes.names import unwrap_partial
 from swarm.dropin.lanes.processes import Done, OwnProcesses
-from swarm.dropin.lanes.recorder import Recorder
+from swarm.dropin.names import unwrap_partial
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.script import read_script
 from swarm.dropin.pickles.state import State
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.recorder import Recorder
 from swarm.dropin.resuming.records import OWN_PREFIX
 from swarm.pool.processes import Processes
 

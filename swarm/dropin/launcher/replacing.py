@@ -18,11 +18,11 @@ from importlib.machinery import BuiltinImporter, ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, Final, cast
 
+from swarm.dropin.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.hosts.client import HUBS, Hub, Installation
 from swarm.dropin.hosts.places import resolve_places
-from swarm.dropin.lanes.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
 from swarm.dropin.launcher.unreached import STARTS, watch_kernels, watch_processes, watch_starts

@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from swarm.dropin.lanes.counts import Pools, Work
+from swarm.dropin.counts import Pools, Work
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
+from swarm.dropin.counts import POOLS
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.lanes.counts import POOLS
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.state import is_own
 from swarm.dropin.placement import LAUNCH

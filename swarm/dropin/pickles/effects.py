@@ -90,7 +90,7 @@ class Effects:
 def list_passed_changes(use: Use, namespace: Mapping[str, Any]) -> Iterator[Global]:
     """Yield the program's globals that a call changes, and that it gets as its object or as arguments."""
     for store in list_stores(use, namespace) if use.action is Action.CALL else ():
-        module, path = store.place
+        module, path = store.address
         if store.is_passed and is_own(module):
             yield Global(module, path[0])
 

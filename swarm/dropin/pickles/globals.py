@@ -19,6 +19,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin import reasons
 from swarm.dropin.encoding.library_options import read_functions
 from swarm.dropin.encoding.loggers import describe_logging
 from swarm.dropin.encoding.pickling import MAIN, Pickler
@@ -26,9 +27,9 @@ from swarm.dropin.encoding.settings import read_settings
 from swarm.dropin.guest.layers import add_global
 from swarm.dropin.loading import load
 from swarm.dropin.pickles.keeper import Keeper
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.script import Script
 from swarm.dropin.pickles.state import Global, State, describe_global
+from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
@@ -127,18 +128,18 @@ class Globals:
         if self.script is not None and self._find_diverging(state.values):
             state.add_fingerprint("the script", self.script.source)
 
-    def find_change(self, sent: State, keys: Iterable[Global | None]) -> str | None:
+    def find_change(self, sent: State, keys: Iterable[Global | None]) -> Obstacle | None:
         """Describe a global that another state has with another value than the own lane. None is the initializer."""
         if name := self._find_diverging(self.state.values | sent.values):
-            return f"a global that new interpreters may have with another value ({name})"
+            return reasons.DIVERGING_GLOBAL.about(name)
         for key in keys:
             value = self._initializer if key is None else sent.values[key]
             digest = None if value is None else self._find_inherited(key, value)
             fingerprint = None if key is None else sent.fingerprints.get(describe_global(key, value))
             if digest not in (None, fingerprint) and digest != sent.digest_again(key, value):
                 if key is None:
-                    return "arguments for its initializer that have changed since it was created"
-                return f"a global that has changed since the pool was created ({key})"
+                    return reasons.CHANGED_INITARGS
+                return reasons.CHANGED_GLOBAL.about(key)
         return None
 
     def run_as_inherited(self, function: Callable[[], bytes]) -> bytes:

@@ -153,8 +153,8 @@ def _has_setter_name(name: str) -> bool:
 def _add_stores(site: Site) -> Site:
     """Return a call's site with the variables in which it stores its arguments."""
     stores = list_stores(site.use, get_namespace(site.module))
-    kept = [store for store in stores if store.has_argument and _is_library(Variable(*store.place))]
-    variables = tuple(_normalize(Variable(*store.place)) for store in kept)
+    kept = [store for store in stores if store.has_argument and _is_library(Variable(*store.address))]
+    variables = tuple(_normalize(Variable(*store.address)) for store in kept)
     return site._replace(variables=variables, sources=frozenset(name for store in kept for name in store.sources))
 
 

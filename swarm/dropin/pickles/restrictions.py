@@ -8,25 +8,23 @@ import socket
 import sys
 from typing import Any, Final
 
+from swarm.dropin import reasons
+from swarm.dropin.reasons import NeedsThisMachine, Obstacle
+
 __all__: list[str] = []
 
-SHARED_MEMORY: Final = "shared memory"
 #: What the objects of each module are.
-_SHARED: Final[dict[str, str]] = {
-    "joblib._store_backends": "a joblib.Memory cache",
-    "multiprocessing.connection": "a pipe",
-    "multiprocessing.heap": SHARED_MEMORY,
-    "multiprocessing.managers": "a manager",
-    "multiprocessing.queues": "a queue",
-    "multiprocessing.shared_memory": SHARED_MEMORY,
-    "multiprocessing.sharedctypes": SHARED_MEMORY,
-    "multiprocessing.synchronize": "a lock",
+_SHARED: Final[dict[str, Obstacle]] = {
+    "joblib._store_backends": reasons.DISK_CACHE,
+    "multiprocessing.connection": reasons.PIPE,
+    "multiprocessing.heap": reasons.SHARED_MEMORY,
+    "multiprocessing.managers": reasons.MANAGER,
+    "multiprocessing.queues": reasons.QUEUE,
+    "multiprocessing.shared_memory": reasons.SHARED_MEMORY,
+    "multiprocessing.sharedctypes": reasons.SHARED_MEMORY,
+    "multiprocessing.synchronize": reasons.LOCK,
 }
 _SHARED.update({name.replace("multiprocessing.", "multiprocess."): kind for name, kind in _SHARED.items()})
-
-
-class NeedsThisMachine(Exception):
-    """Calls must be left to the own lane. The message names what they use, such as ``a lock``."""
 
 
 def check_portable(value: Any) -> None:
@@ -36,9 +34,9 @@ def check_portable(value: Any) -> None:
         if base.__module__ in _SHARED:
             raise NeedsThisMachine(_SHARED[base.__module__])
     if _is_mapped(value) or (kind.__module__.startswith("torch") and _is_shared_tensor(value)):
-        raise NeedsThisMachine(SHARED_MEMORY)
+        raise NeedsThisMachine(reasons.SHARED_MEMORY)
     if is_own_file(value):
-        raise NeedsThisMachine("an open file or socket")
+        raise NeedsThisMachine(reasons.OPEN_FILE)
 
 
 def is_own_file(value: Any) -> bool:

@@ -28,6 +28,7 @@ from pathlib import Path
 from types import CodeType, FrameType, FunctionType, MethodType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from swarm.dropin import reasons
 from swarm.dropin.encoding import library_options
 from swarm.dropin.encoding.definitions import is_dispatcher, is_named_type
 from swarm.dropin.encoding.pickling import (
@@ -41,7 +42,8 @@ from swarm.dropin.encoding.pickling import (
     is_definition,
 )
 from swarm.dropin.guest import layers
-from swarm.dropin.pickles.restrictions import SHARED_MEMORY, NeedsThisMachine, check_portable, is_own_file
+from swarm.dropin.pickles.restrictions import check_portable, is_own_file
+from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
@@ -242,7 +244,7 @@ class State:
             else:
                 submodules += self._follow_attributes()
         if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
-            raise NeedsThisMachine(SHARED_MEMORY)
+            raise NeedsThisMachine(reasons.SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
         self._find_redefined(failures, values)
@@ -310,7 +312,7 @@ class State:
         try:
             data = DescribingPickler(self._list_known(key), self._inspect).dumps(value)
         except NeedsThisMachine as exc:
-            raise NeedsThisMachine(f"{exc} ({key})") from None
+            raise NeedsThisMachine(exc.obstacle._replace(cause=f"{exc} ({key})")) from None
         except ConfigurationError:  # it has a secret
             raise
         except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
@@ -370,7 +372,7 @@ class State:
         code = compile(ast.Module(statements, []), file, "exec", dont_inherit=True)
         stored = list_bound(code)
         if missing := names - (stored - guarded):
-            raise NeedsThisMachine(f"a global that cannot be pickled ({min(missing)})")
+            raise NeedsThisMachine(reasons.UNPICKLABLE_GLOBAL.about(min(missing)))
         self._defined.update(stored - guarded)
         self.modules.update(_list_imports(code, self._namespaces[MAIN]))
         self.names.update(code.co_names)
@@ -578,7 +580,7 @@ def _check_class_hooks(kind: type) -> None:
     hooks = [base.__init_subclass__ for base in kind.__mro__[1:]]
     for hook in (*hooks, type(kind).__new__, type(kind).__init__):
         if is_own(getattr(hook, "__module__", None) or ""):
-            raise NeedsThisMachine("a class of the main module with its own metaclass or __init_subclass__")
+            raise NeedsThisMachine(reasons.CLASS_HOOK)
 
 
 def _list_quoted(definition: Any) -> Iterator[str]:

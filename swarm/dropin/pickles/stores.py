@@ -13,7 +13,7 @@ from swarm.dropin.pickles.uses import LITERAL, Action, Use, get_namespace, list_
 __all__: list[str] = []
 
 #: A module, and the attributes that lead from it to a value.
-Place = tuple[str, tuple[str, ...]]
+Address = tuple[str, tuple[str, ...]]
 #: The number of functions through which a call is followed.
 _MAX_DEPTH: Final = 4
 #: What these modules store does not affect results.
@@ -42,23 +42,23 @@ class Store(NamedTuple):
         sources: The names from which the new value is computed.
     """
 
-    place: Place
+    address: Address
     is_passed: bool
     has_argument: bool
     sources: frozenset[str]
 
 
 class _Scope(NamedTuple):
-    """A function's globals, the places of its parameters' objects, and the parameters that have the call's arguments.
+    """A function's globals, the addresses of its parameters' objects, and the parameters with the call's arguments.
 
     The last are None for the scope of the call itself.
     """
 
     namespace: Mapping[str, Any]
-    passed: Mapping[str, Place]
+    passed: Mapping[str, Address]
     given: frozenset[str] | None
 
-    def locate(self, use: Use) -> Place | None:
+    def locate(self, use: Use) -> Address | None:
         if not use.is_local:
             return use.locate(self.namespace)
         if use.path[0] not in self.passed:
@@ -75,9 +75,9 @@ def list_stores(call: Use, namespace: Mapping[str, Any]) -> Iterator[Store]:
     return _follow(call, _Scope(namespace, {}, None), _MAX_DEPTH)
 
 
-def resolve(place: Place) -> Any:
-    """Return the value at a place, or None. A property is not evaluated, and a method is not bound."""
-    module, path = place
+def resolve(address: Address) -> Any:
+    """Return the value at an address, or None. A property is not evaluated, and a method is not bound."""
+    module, path = address
     value = get_namespace(module).get(path[0]) if path else None
     for name in path[1:]:
         value = inspect.getattr_static(value, name, None)
@@ -85,8 +85,8 @@ def resolve(place: Place) -> Any:
 
 
 def _follow(call: Use, outer: _Scope, depth: int) -> Iterator[Store]:
-    place = outer.locate(call)
-    if place is None or not depth or (callee := _find_callee(place)) is None:
+    address = outer.locate(call)
+    if address is None or not depth or (callee := _find_callee(address)) is None:
         return
     function, receivers = callee
     module = str(function.__globals__.get("__name__"))
@@ -103,21 +103,21 @@ def _follow(call: Use, outer: _Scope, depth: int) -> Iterator[Store]:
 
 
 def _describe_store(use: Use, scope: _Scope) -> Store | None:
-    place = scope.locate(use)
+    address = scope.locate(use)
     is_rebinding = use.is_local and use.action is Action.ASSIGN and len(use.path) == 1
-    if place is None or not place[1] or is_rebinding or "cache" in use.path[-1].lower():
+    if address is None or not address[1] or is_rebinding or "cache" in use.path[-1].lower():
         return None
-    return Store(place, use.is_local, scope.has_argument(use.sources), use.sources)
+    return Store(address, use.is_local, scope.has_argument(use.sources), use.sources)
 
 
-def _find_callee(place: Place) -> tuple[FunctionType, list[Place | None]] | None:
-    """Return the innermost function at a place, and the place of the object that it gets first, if it gets one."""
-    module, path = place
-    value = resolve(place)
-    receivers: list[Place | None] = []
+def _find_callee(address: Address) -> tuple[FunctionType, list[Address | None]] | None:
+    """Return the innermost function at an address, and the address of the object that it gets first, if it gets one."""
+    module, path = address
+    value = resolve(address)
+    receivers: list[Address | None] = []
     if type(value) is MethodType:
         receivers.append(None)
-    elif type(value) is classmethod or (type(value) is FunctionType and _is_method(place)):
+    elif type(value) is classmethod or (type(value) is FunctionType and _is_method(address)):
         receivers.append((module, path[:-1]))
     if type(value) in (MethodType, classmethod, staticmethod):
         value = value.__func__
@@ -126,13 +126,13 @@ def _find_callee(place: Place) -> tuple[FunctionType, list[Place | None]] | None
     return (value, receivers) if type(value) is FunctionType else None
 
 
-def _is_method(place: Place) -> bool:
-    module, path = place
+def _is_method(address: Address) -> bool:
+    module, path = address
     kind = type(resolve((module, path[:-1])))
-    return len(path) > 1 and inspect.getattr_static(kind, path[-1], None) is resolve(place)
+    return len(path) > 1 and inspect.getattr_static(kind, path[-1], None) is resolve(address)
 
 
-def _enter(function: FunctionType, receivers: list[Place | None], call: Use, outer: _Scope) -> _Scope:
+def _enter(function: FunctionType, receivers: list[Address | None], call: Use, outer: _Scope) -> _Scope:
     code = function.__code__
     names = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
     positional = dict(enumerate(names[len(receivers) : code.co_argcount]))
@@ -147,5 +147,5 @@ def _enter(function: FunctionType, receivers: list[Place | None], call: Use, out
         if argument.use is not None:
             passed[name] = outer.locate(argument.use)
     rebound = {use.path for use in list_all_uses(code) if use.action is Action.ASSIGN}
-    places = {name: place for name, place in passed.items() if place and place[1] and (name,) not in rebound}
-    return _Scope(function.__globals__, places, frozenset(given))
+    addresses = {name: address for name, address in passed.items() if address and address[1] and (name,) not in rebound}
+    return _Scope(function.__globals__, addresses, frozenset(given))

@@ -1,6 +1,6 @@
 """What a program records about its calls, so that ``--resume`` can tell which results are still valid.
 
-``swarm.dropin.lanes.recorder`` uses it, and ``docs/reference/resuming.md`` has the rules.
+``swarm.dropin.recorder`` uses it, and ``docs/reference/resuming.md`` has the rules.
 """
 
 __all__: list[str] = []

@@ -49,7 +49,7 @@ class Attempt(NamedTuple):
     """A task that had a call, and the position of the files that the call saw."""
 
     task: TaskKey
-    place: int
+    offset: int
     position: int
     run: int
     state: bytes = b""
@@ -155,9 +155,13 @@ class Runs:
                 self.delivered.add(record.task)
             elif isinstance(record, Sent) and record.task not in discarded:
                 self.jobs.add(record.task[0])
-                for place, (key, call, position) in enumerate(record.calls):
+                for offset, (key, call, position) in enumerate(record.calls):
                     attempt = Attempt(
-                        record.task, place, position, len(self.changed_packages) - 1, *record.states[place : place + 1]
+                        record.task,
+                        offset,
+                        position,
+                        len(self.changed_packages) - 1,
+                        *record.states[offset : offset + 1],
                     )
                     calls.setdefault((call, key), EarlierCall(call)).attempts.append(attempt)
         self.jobs.difference_update([job for job in self.jobs if job.startswith(OWN_PREFIX)])

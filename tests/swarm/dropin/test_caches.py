@@ -5,7 +5,7 @@ import tempfile
 import pytest
 
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Kind
-from swarm.dropin.lanes.caches import find_cache
+from swarm.dropin.receiving.caches import find_cache
 from swarm.privacy.files import Decision, decide_file
 from tests.package_index import write_files
 
@@ -55,7 +55,7 @@ def test_tiktoken_is_told_where_its_cache_is(home, monkeypatch):
     write_files(home, {"data-gym-cache/9b5a": ""})
     directory = f"{home}/data-gym-cache"
     command = f"TIKTOKEN_CACHE_DIR={directory} swarm python --read {directory} --env TIKTOKEN_CACHE_DIR"
-    assert command in find("$TMPDIR/data-gym-cache/9b5a").remedy
+    assert command in find("$TMPDIR/data-gym-cache/9b5a").obstacle.remedy
 
 
 @pytest.mark.parametrize("file", [".ssh/config", ".config/a/b", ".cache/huggingface/token", ".netrc", "data/a.csv"])

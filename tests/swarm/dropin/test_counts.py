@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.api.results import Result
-from swarm.dropin.lanes.counts import MapCount, Pools, Work, count_progress
+from swarm.dropin.counts import MapCount, Pools, Work, count_progress
 from swarm.dropin.launcher.progress import Progress
 from swarm.dropin.launcher.summary import describe_run
 from swarm.model import Status

@@ -12,7 +12,9 @@ from swarm.api.results import Result
 from swarm.content.cid import raw_cid
 from swarm.content.environment import OWN_PYTHON, Kind
 from swarm.content.manifest import ContentRef
-from swarm.dropin.lanes.gaps import Gaps
+from swarm.dropin.placement import Placement
+from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.routing import Router
 from swarm.model import Status
 from swarm.pool.bundles import Bundle
 from swarm.pool.notices import Notices
@@ -77,7 +79,7 @@ def judge(tmp_path, monkeypatch):
         bundle = Bundle("job.f", code, lambda _: ContentRef(raw_cid(b""), 1), Notices())
         report = msgspec.json.encode({"environment": {"python": OWN_PYTHON, "observations": [["extension", module]]}})
         result = Result(task="1", urls=(), status=Status.COMPLETED, report=report.decode())
-        return Gaps(lambda _: True, is_sharing=False, is_ordered=False).judge_task("job.f", result, bundle, bundle.ref)
+        return Gaps(Router(Placement.WORKERS), lambda _: True).judge_task("job.f", result, bundle, bundle.ref)
 
     return judge
 
@@ -86,7 +88,7 @@ def judge(tmp_path, monkeypatch):
 def test_the_result_of_a_worker_that_could_not_load_a_module_is_discarded(judge, module):
     gap = judge(module)
     assert gap.kind is Kind.EXTENSION
-    assert gap.reason == f"it uses compiled modules that its worker cannot load:\n  {module}"
+    assert gap.cause == f"it uses compiled modules that its worker cannot load:\n  {module}"
 
 
 @pytest.mark.parametrize("module", ["library._gpu", "library._disabled"])

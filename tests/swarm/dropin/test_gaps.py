@@ -12,15 +12,19 @@ import pytest
 
 from swarm.api.results import Result
 from swarm.dropin.checking.process_ids import relies_on_process_id
-from swarm.dropin.lanes.gaps import Gaps
 from swarm.dropin.notices import NOTICES, Caveats, add_caveat
+from swarm.dropin.placement import Placement
+from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.routing import Router
 from swarm.model import Reason, Status
 
 FAILURE = Result(task="task", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR)
 
 
 def create_gaps(*, is_isolated=True, is_sharing=False, is_ordered=False):
-    return Gaps(lambda _: is_isolated, is_sharing=is_sharing, is_ordered=is_ordered)
+    return Gaps(
+        Router(Placement.BOTH if is_sharing else Placement.WORKERS, is_ordered=is_ordered), lambda _: is_isolated
+    )
 
 
 @pytest.mark.parametrize("is_sharing", [False, True])
@@ -32,16 +36,16 @@ def test_an_exception_is_repeated_here_until_its_function_and_type_are_confirmed
     assert bool(gaps.judge_error("f", 3, FAILURE, ValueError())) == is_sharing
     assert gaps.judge_error("f", 4, FAILURE, KeyError())
     assert gaps.judge_error("g", 5, FAILURE, ValueError())
-    assert not gaps.stopped
+    assert not gaps.router.stopped
 
 
 def test_a_function_stays_here_once_a_call_has_failed_only_on_a_worker():
     gaps = create_gaps()
     gaps.judge_error("f", 1, FAILURE, ValueError())
     gaps.note_own_success("f", [2])
-    assert not gaps.stopped
+    assert not gaps.router.stopped
     gaps.note_own_success("f", [1])
-    assert gaps.stopped == {"f"}
+    assert gaps.router.stopped == {"f"}
 
 
 def test_a_temporary_file_among_the_arguments_is_the_likely_cause(caplog):

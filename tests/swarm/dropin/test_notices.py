@@ -3,7 +3,8 @@
 import pytest
 
 from swarm.content.environment import Kind
-from swarm.dropin.notices import LOCAL_HINT, explain_error, explain_stay
+from swarm.dropin.notices import LOCAL_HINT
+from swarm.dropin.reasons import describe_difference, describe_error
 from swarm.errors import ConfigurationError
 from swarm.pool.notices import Notices
 
@@ -26,7 +27,7 @@ def test_short_lines_indented_lines_and_long_words_stay_whole(show, line):
 
 
 def test_a_path_in_a_reason_stays_whole(show):
-    lines = show(explain_stay("A call of analysis.fit()", *Notices().describe_difference(Kind.PATH, PATH)))
+    lines = show(describe_difference(Kind.PATH, PATH).explain("A call of analysis.fit()"))
     assert lines[:3] == [
         "A call of analysis.fit() runs on this machine, because it looked for files that",
         "only this machine has, such as:",
@@ -35,7 +36,7 @@ def test_a_path_in_a_reason_stays_whole(show):
 
 
 def test_an_error_and_its_hint_are_wrapped_and_indented(show):
-    heading, *details = show(explain_error("f()", ConfigurationError(WORDS, hint=f"{WORDS}\n{LOCAL_HINT}")))
+    heading, *details = show(describe_error(ConfigurationError(WORDS, hint=f"{WORDS}\n{LOCAL_HINT}")).explain("f()"))
     assert heading == "f() runs on this machine, because workers cannot help:"
     assert all(line.startswith("  ") and len(line) <= 80 for line in details)
     assert " ".join(details).split() == WORDS.split() * 2

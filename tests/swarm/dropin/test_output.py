@@ -13,7 +13,7 @@ from swarm.api.results import Result
 from swarm.content.call_reports import encode_report
 from swarm.content.manifest import RelayedOutput
 from swarm.content.transcripts import Channel, LiveOutput, Piece, Transcript
-from swarm.dropin.lanes.output import OutputRelay
+from swarm.dropin.receiving.output import OutputRelay
 from swarm.model import Status
 
 TASK = "0" * 36

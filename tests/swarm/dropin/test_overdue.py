@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarm.dropin.job.overdue import OverdueGroups, list_separators
 from swarm.dropin.lanes.base import Group
-from swarm.dropin.lanes.overdue import OverdueGroups, list_separators
 
 
 def build_group(chunks, limit_s=0.1):

@@ -6,7 +6,7 @@ import pytest
 
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
-from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.job.swarms import OtherMachines
 from swarm.wire.workers import KindSupport
 
 PYTHON_LABEL = PYTHON_LABEL_PREFIX + OWN_PYTHON

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from swarm.dropin.lanes.earlier import _TrustCheck
+from swarm.dropin.sending.earlier import _TrustCheck
 from swarm.wire.workers import KindSupport
 
 

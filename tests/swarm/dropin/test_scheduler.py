@@ -9,15 +9,17 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.api.results import Result
+from swarm.dropin.calls import Call, Context, FutureReceiver
+from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Lane, Outcome
-from swarm.dropin.lanes.calls import Call, Context, FutureReceiver
 from swarm.dropin.lanes.job import JobLane
-from swarm.dropin.lanes.routes import LocalPickledRoute
-from swarm.dropin.lanes.shipment import Shipment
 from swarm.dropin.notices import Caveats
 from swarm.dropin.pickles.parts import Part
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.shared_arguments import Change
+from swarm.dropin.placement import Placement
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.receiving.routes import LocalPickledRoute
+from swarm.dropin.routing import Router
 from swarm.dropin.scheduler import Scheduler
 from swarm.functions.definitions import define_plain
 from swarm.model import Reason, Status
@@ -67,7 +69,10 @@ def schedule(count):
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     recorder.record_discarded = ignore
     dispatcher = Dispatcher()
-    scheduler = Scheduler(FakeLane("own"), JobLane(place, dispatcher, recorder))
+    scheduler = Scheduler(
+        FakeLane("own"),
+        JobLane(place, dispatcher, SimpleNamespace(recorder=recorder, router=Router(Placement.WORKERS))),
+    )
     return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
 
 
@@ -90,7 +95,7 @@ def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksiz
     fields = {"index": 0, "is_fixed": is_fixed, "is_alone": False, "size_bytes": 0, "map_key": None}
     fields["change"] = change
     calls = [
-        Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, place=index, **fields)
+        Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, offset=index, **fields)
         for index, receiver in enumerate(receivers)
     ]
     scheduler.reserve(calls)

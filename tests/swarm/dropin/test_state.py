@@ -8,12 +8,13 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.dropin.files.rules import build_layout
-from swarm.dropin.lanes.places import OtherMachines
-from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.launcher.budget import Budget
 from swarm.dropin.options import parse_options
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.placement import Placement
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.routing import Router
 from swarm.errors import ApiError, ConfigurationError
 from swarm.pool.processes import Processes
 from swarm.privacy.variables import list_variables
@@ -256,7 +257,9 @@ def test_variables_that_jupyter_sets_are_sent_only_if_they_are_named():
 def create_place(count):
     processes = Processes(max_workers=count, context=None, initializer=None, initargs=())
     recorder = SimpleNamespace(runs=SimpleNamespace(hash_seed=1))
-    pool = PoolSettings(processes, parse_options(), Placement.WORKERS, build_layout((), ()), recorder)
+    pool = PoolSettings(
+        processes, parse_options(), Placement.WORKERS, build_layout((), ()), recorder, Router(Placement.WORKERS)
+    )
     return OtherMachines(pool, {})
 
 

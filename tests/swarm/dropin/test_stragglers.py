@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarm.dropin.lanes.stragglers import Stragglers
+from swarm.dropin.job.stragglers import Stragglers
 from swarm.wire.workers import KindSupport
 
 

@@ -18,9 +18,9 @@ __all__: list[str] = []
 #: The modules that the drop-ins may import while the program runs, directly or through ``loading.load``.
 LATE_MODULES = (
     "swarm.dropin.guest.runner",
-    "swarm.dropin.lanes.libraries",
-    "swarm.dropin.lanes.sampler",
-    "swarm.dropin.lanes.sending",
+    "swarm.dropin.sending.libraries",
+    "swarm.dropin.sending.sampler",
+    "swarm.dropin.sending.sender",
     "swarm.dropin.launcher.commands",
     "swarm.dropin.launcher.dry_run",
     "swarm.dropin.launcher.proxy",

@@ -1,7 +1,7 @@
 import pytest
 
 from swarm.dropin import notices
-from swarm.dropin.lanes import returned_files
+from swarm.dropin.receiving import returned_files
 
 
 @pytest.fixture

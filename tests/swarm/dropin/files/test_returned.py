@@ -24,8 +24,8 @@ from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.writing import KEPT_S, Conflict, Transaction
-from swarm.dropin.lanes import returned_files
 from swarm.dropin.options import parse_options
+from swarm.dropin.receiving import returned_files
 from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import OWN_PREFIX, Sent
 from swarm.errors import ConfigurationError, SwarmError
@@ -77,7 +77,7 @@ def test_replacing_a_file_under_another_spelling_is_not_blamed_on_another_call(p
     list_names = os.listdir
     monkeypatch.setattr(os, "listdir", lambda path: [name.replace("a.txt", "A.txt") for name in list_names(path)])
     obstacle = returned.find_obstacle(0)
-    assert (obstacle.is_conflict, "another letter case" in obstacle.reason) == (False, True)
+    assert (obstacle.is_conflict, "another letter case" in obstacle.cause) == (False, True)
 
 
 @pytest.mark.parametrize(

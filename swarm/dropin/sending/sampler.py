@@ -20,15 +20,15 @@ import attrs
 import msgspec
 
 from swarm.content.file_archive import Stored
+from swarm.dropin.calls import Call
 from swarm.dropin.checking.differences import Comparison, Difference, Run
 from swarm.dropin.checking.outlines import MAX_TEXT_BYTES, Container, Outline, outline_data, outline_value
+from swarm.dropin.counts import POOLS
+from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Finish, Group, Outcome
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.counts import POOLS
-from swarm.dropin.lanes.routes import Outcomes, SentPickledRoute
-from swarm.dropin.lanes.sending import Sender
-from swarm.dropin.lanes.shipment import Shipment
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.receiving.routes import Outcomes, SentPickledRoute
+from swarm.dropin.sending.sender import Sender
 from swarm.errors import SwarmError
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line

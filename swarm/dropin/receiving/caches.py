@@ -14,6 +14,8 @@ from typing import Final, NamedTuple
 
 from swarm.content.environment import HOME, TEMPORARY, EnvironmentReport, Kind
 from swarm.content.layout import find_root
+from swarm.dropin import reasons
+from swarm.dropin.reasons import Obstacle
 from swarm.formatting import shell
 from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line
@@ -41,17 +43,13 @@ class Cache(NamedTuple):
     variables: dict[str, str | None]
 
     @property
-    def reason(self) -> str:
-        return f"it looked for files in a cache that only this machine has:\n  {escape_line(self.directory)}"
-
-    @property
-    def remedy(self) -> str:
+    def obstacle(self) -> Obstacle:
         settings = [f"{name}={shell.quote(value)}" for name, value in self.variables.items() if value is not None]
         options = ["--read", shell.quote(self.directory), *(f"--env {name}" for name in self.variables)]
-        return f"To share it, use:\n  {' '.join([*settings, 'swarm python', *options])} …"
+        return reasons.LIBRARY_CACHE.about(escape_line(self.directory), " ".join([*settings, "swarm python", *options]))
 
     def explain_failure(self, function: str) -> str:
-        return f"A call of {function}() failed after {self.reason}\n{self.remedy}"
+        return f"A call of {function}() failed after {self.obstacle.cause}\n{self.obstacle.remedy}"
 
 
 def find_cache(report: EnvironmentReport | None) -> Cache | None:
@@ -59,7 +57,7 @@ def find_cache(report: EnvironmentReport | None) -> Cache | None:
     for kind, name in reversed(report.observations if report else ()):
         if kind not in (Kind.CACHE, Kind.PATH) or "\0" in name or ".." in name.split("/"):
             continue
-        for path, cache in _list_places(name, is_hidden=kind == Kind.CACHE):
+        for path, cache in _list_candidates(name, is_hidden=kind == Kind.CACHE):
             is_private = is_cache_token(Path(path)) or any(map(is_credential_name, Path(path).parts))
             if not is_private and os.path.exists(path) and os.path.isdir(cache.directory):
                 if _HUB_PATH.search(path):
@@ -68,7 +66,7 @@ def find_cache(report: EnvironmentReport | None) -> Cache | None:
     return None
 
 
-def _list_places(name: str, *, is_hidden: bool) -> Iterator[tuple[str, Cache]]:
+def _list_candidates(name: str, *, is_hidden: bool) -> Iterator[tuple[str, Cache]]:
     """Yield the paths at which the program's own process may find what a worker has looked for, with their caches."""
     path = os.path.expanduser(name) if name.startswith(f"{HOME}/") else name
     moved = {

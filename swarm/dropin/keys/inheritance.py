@@ -16,16 +16,14 @@ from typing import Final, NamedTuple
 
 import attrs
 
+from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.own import Invocation
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.fingerprints import list_imported, read_seeded_state
-from swarm.dropin.lanes.losses import describe_loss, describe_repetition
-from swarm.dropin.lanes.names import unwrap_partial
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.recorder import digest_value
-from swarm.dropin.lanes.settings import DIGEST_BYTES, LIBRARIES, find_difference, record_settings
+from swarm.dropin.keys.fingerprints import list_imported, read_seeded_state
+from swarm.dropin.keys.settings import DIGEST_BYTES, LIBRARIES, find_difference, record_settings
 from swarm.dropin.loading import load
+from swarm.dropin.losses import describe_loss, describe_repetition
+from swarm.dropin.names import unwrap_partial
 from swarm.dropin.pickles.call_settings import Setting, list_settings
 from swarm.dropin.pickles.effects import Effects, find_seeded
 from swarm.dropin.pickles.globals import Globals
@@ -33,6 +31,8 @@ from swarm.dropin.pickles.library_sites import list_module_uses
 from swarm.dropin.pickles.shared_arguments import list_objects
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import Action, get_namespace
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.recorder import digest_value
 from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
 

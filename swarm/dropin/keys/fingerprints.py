@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from swarm.content.locations import Location
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.recorder import digest_value
 from swarm.dropin.pickles.state import State
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.recorder import digest_value
 from swarm.dropin.resuming.records import identify
 from swarm.dropin.resuming.runs import STARTED_NS
 from swarm.formatting.paths import show_path
@@ -25,7 +25,7 @@ __all__: list[str] = []
 
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
-#: The keys of 0.4.0 have these. ``swarm.dropin.lanes.settings`` compares the others.
+#: The keys of 0.4.0 have these. ``swarm.dropin.keys.settings`` compares the others.
 _SETTINGS: Final = {
     "zone": "the time zone",
     "decimal": "the context of decimal",
@@ -35,10 +35,10 @@ _SETTINGS: Final = {
 
 
 class Basis(NamedTuple):
-    """What results depend on because of the place where calls start.
+    """What results depend on because of the lane where calls start.
 
     Attributes:
-        choice: Describes that place, and the options that select its workers.
+        choice: Describes that lane, and the options that select its workers.
         variables: The environment variables that count.
         is_fork: The processes are forks of the program.
         code: The files that calls could import, beside those that they name.

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.dropin_format import add_format
-from swarm.dropin.lanes.calls import Call, index_parts
-from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.calls import Call, index_parts
+from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.resuming.records import TaskKey
 from swarm.pool.calls import Draft

@@ -11,12 +11,12 @@ from cachetools import LRUCache, TTLCache
 
 from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
+from swarm.dropin.calls import Call
+from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.lanes.base import Reader
-from swarm.dropin.lanes.calls import Call
 from swarm.dropin.lanes.job import JobLane
-from swarm.dropin.lanes.places import OtherMachines, ThisMachine
-from swarm.dropin.lanes.recorder import Recorder
-from swarm.dropin.lanes.routes import Outcomes, PickledRoute
+from swarm.dropin.receiving.routes import Outcomes, PickledRoute
+from swarm.dropin.recorder import Recorder
 from swarm.dropin.resuming.records import TaskKey
 from swarm.dropin.resuming.runs import Attempt
 from swarm.errors import ApiError
@@ -111,16 +111,16 @@ class _TrustCheck:
 class EarlierResults:
     """One pool's reader of those results."""
 
-    def __init__(self, place: OtherMachines | ThisMachine, lane: JobLane, recorder: Recorder) -> None:
-        self._place: Final = place
+    def __init__(self, swarm: OtherMachines | ThisMachine, lane: JobLane, recorder: Recorder) -> None:
+        self._swarm: Final = swarm
         self._lane: Final = lane
         self._recorder: Final = recorder
         self._client: Final = lane.get_run().client
-        self._is_local: Final = isinstance(place, ThisMachine)
+        self._is_local: Final = isinstance(swarm, ThisMachine)
         self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
-        self._trust: Final = _TrustCheck(self._client) if place.job_options.trusted_only else None
+        self._trust: Final = _TrustCheck(self._client) if swarm.job_options.trusted_only else None
         self._objections: Final[dict[TaskKey, str]] = {}
-        _earlier.load(self._client, recorder.runs.jobs, can_adopt=not (self._is_local or place.is_sharing))
+        _earlier.load(self._client, recorder.runs.jobs, can_adopt=not (self._is_local or swarm.is_sharing))
 
     def claim(self, calls: Iterable[Call]) -> None:
         """Keep the running tasks of some calls from being cancelled."""
@@ -137,12 +137,12 @@ class EarlierResults:
         """Return the reader of a call's earlier result, or else the reason why there is none, if it had finished."""
         runs = self._recorder.runs
         shipment = call.context.shipment
-        route = self._place.build_reading_route(call.context) if shipment is None else shipment.route
+        route = self._swarm.build_reading_route(call.context) if shipment is None else shipment.route
         outcomes = self._fetch(route, attempt.task)
-        if outcomes is None or not outcomes.has_value(attempt.place):
+        if outcomes is None or not outcomes.has_value(attempt.offset):
             if attempt.task in self._objections:
                 return self._objections[attempt.task]
-            if attempt.task in runs.delivered and (outcomes is None or attempt.place < outcomes.count):
+            if attempt.task in runs.delivered and (outcomes is None or attempt.offset < outcomes.count):
                 return "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
             return None
         if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
@@ -152,7 +152,7 @@ class EarlierResults:
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)
             self._recorder.record_delivered(attempt.task, attempt.position, outcomes.environment)
-        return self._lane.build_reader(call, outcomes, attempt.place, is_reused=True)
+        return self._lane.build_reader(call, outcomes, attempt.offset, is_reused=True)
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:
         if task in _earlier.running:
@@ -171,5 +171,5 @@ class EarlierResults:
                 self._objections[task] = "their worker lacked something that this machine has"
             else:
                 route.repeat_warnings(result)
-                self._outcomes[task] = Outcomes(route, result, self._place.stream)
+                self._outcomes[task] = Outcomes(route, result, self._swarm.stream)
         return self._outcomes[task]

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 from typing import Final
 
 from swarm.content.environment import EnvironmentReport
+from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
-from swarm.dropin.lanes.calls import Call
-from swarm.dropin.lanes.losses import Losses, describe_repetition
+from swarm.dropin.losses import Losses, describe_repetition
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
@@ -214,10 +214,10 @@ class Recorder:
         local_tasks = self.runs.local_tasks
         if package := self.runs.changed_packages[attempt.run]:
             return f"the package {package}"
-        name = local_tasks.find_change(attempt.task, attempt.place, is_script_or_log)
+        name = local_tasks.find_change(attempt.task, attempt.offset, is_script_or_log)
         if name is None and self._position is not None:
             uses = self.runs.uses.get(attempt.task)
-            keys = None if uses is None else uses.list_keys(attempt.place)
+            keys = None if uses is None else uses.list_keys(attempt.offset)
             exemptions = Exemptions(
                 local_tasks.has_task(attempt.task),
                 lambda path, existed: local_tasks.covers(attempt.task, path, attempt.run + 1, has_existed=existed),

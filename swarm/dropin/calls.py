@@ -20,7 +20,7 @@ from swarm.dropin.resuming.runs import Attempt
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
 
 if TYPE_CHECKING:
-    from swarm.dropin.lanes.shipment import Shipment
+    from swarm.dropin.job.shipment import Shipment
 
 __all__: list[str] = []
 
@@ -189,7 +189,7 @@ class Call:
         original: Its objects, if loky pickles them.
         copied: The indexes of those ``parts`` that it must not share with the call before it.
         change: See ``Series``. Its result then depends on the earlier calls of its chunk.
-        place: Its index in its piece, which is its whole chunk if it has a ``change``.
+        offset: Its index in its piece, which is its whole chunk if it has a ``change``.
     """
 
     context: Context
@@ -213,7 +213,7 @@ class Call:
     original: Invocation | Chunk | None = None
     copied: tuple[int, ...] = ()
     change: Change | None = None
-    place: int = 0
+    offset: int = 0
 
     @property
     def is_prepared(self) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from swarm.content.layout import Layout
-from swarm.dropin.lanes.names import name_function
-from swarm.dropin.lanes.recorder import Recorder
+from swarm.dropin.names import name_function
 from swarm.dropin.options import Options
 from swarm.dropin.placement import Placement
+from swarm.dropin.recorder import Recorder
+from swarm.dropin.routing import Router
 from swarm.pool.processes import Processes
 
 __all__: list[str] = []
@@ -22,6 +23,7 @@ class PoolSettings(NamedTuple):
     placement: Placement
     layout: Layout
     recorder: Recorder
+    router: Router
 
     @property
     def initializer_name(self) -> str:

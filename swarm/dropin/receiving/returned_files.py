@@ -23,16 +23,18 @@ from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
 from swarm.content.trees import MAX_INPUT_BYTES
+from swarm.dropin import reasons
 from swarm.dropin.files.changes import Changes, Written, check_count
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.returned_paths import READ_ONLY
 from swarm.dropin.files.rules import is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
-from swarm.dropin.lanes.file_summary import Section, Summary
-from swarm.dropin.lanes.output import find_output
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.pickles.copies import discard
+from swarm.dropin.reasons import Obstacle
+from swarm.dropin.receiving.file_summary import Section, Summary
+from swarm.dropin.receiving.output import find_output
 from swarm.dropin.resuming.history import History
 from swarm.errors import MalformedInput, SwarmError
 from swarm.formatting.paths import show_path
@@ -80,17 +82,6 @@ class Author(NamedTuple):
     is_reused: bool = False
 
 
-class Obstacle(NamedTuple):
-    """A reason why a call's changes cannot all be applied, which completes "because", and its remedy.
-
-    A conflict counts only while the own lane runs calls too.
-    """
-
-    reason: str
-    remedy: str = ""
-    is_conflict: bool = False
-
-
 class Returned:
     """The changes of one task's calls."""
 
@@ -109,24 +100,22 @@ class Returned:
     def find_obstacle(self, index: int) -> Obstacle | None:
         """Check the changes of a call, without any effect."""
         if self._problem is not None:
-            return Obstacle(f"its files did not arrive:\n\t{escape_line(self._problem)}")
+            return reasons.LOST_FILES.about(escape_line(self._problem))
         if self._unshared:
-            return Obstacle(*NOTICES.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0]))))
+            return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
             with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
                 changes = Changes(stored, self._layout, _program.kept, _program.written)
                 if path := changes.find_refused():
                     reason = changes.refused[path]
-                    item = f"{escape_line(show_path(Path(path)))}: {reason}"
-                    return Obstacle(f"a worker may not change this file:\n  {item}", _REMEDIES.get(reason, ""))
+                    obstacle = reasons.REFUSED_FILE.about(escape_line(show_path(Path(path))), reason)
+                    return obstacle._replace(remedy=_REMEDIES.get(reason, ""))
                 if path := changes.find_conflict():
                     if is_misspelled(path):
-                        return Obstacle(*NOTICES.describe_difference(Kind.SPELLING, show_path(Path(path))))
-                    name = escape_line(show_path(Path(path)))
-                    return Obstacle(f"another call or the program has also changed:\n  {name}", is_conflict=True)
+                        return reasons.describe_difference(Kind.SPELLING, show_path(Path(path)))._replace(kind="files")
+                    return reasons.CHANGED_FILE.about(escape_line(show_path(Path(path))))
                 if path := changes.find_updated():  # a lock on that file would not have bound the worker
-                    name = escape_line(show_path(Path(path)))
-                    return Obstacle(f"it updates a file that a call here may be updating:\n  {name}", is_conflict=True)
+                    return reasons.UPDATED_FILE.about(escape_line(show_path(Path(path))))
         return None
 
     def list_files(self, index: int) -> list[Stored]:

@@ -19,12 +19,12 @@ from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
-from swarm.dropin.lanes.caches import find_cache
-from swarm.dropin.lanes.gaps import Gap, Gaps
-from swarm.dropin.lanes.output import OutputRelay
-from swarm.dropin.lanes.returned_files import Author, receive_changes
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
+from swarm.dropin.reasons import NeedsThisMachine, Obstacle
+from swarm.dropin.receiving.caches import find_cache
+from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.receiving.output import OutputRelay
+from swarm.dropin.receiving.returned_files import Author, receive_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
@@ -47,7 +47,7 @@ class PickledRoute(Route):
     def find_missed_variable(self, _result: Result, /) -> str | None:
         """Return a withheld variable that a task has looked for. Its result then does not count."""
 
-    def find_gap(self, _result: Result, /) -> Gap | None:
+    def find_gap(self, _result: Result, /) -> Obstacle | None:
         """Return what else a task has lacked, if its calls can run on the own lane instead."""
 
     def repeat_warnings(self, result: Result) -> None:
@@ -92,7 +92,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
         failure = "" if result.status is Status.COMPLETED else result.detail or ""
         return self.variables.find_missed(() if report is None else report.observations, failure)
 
-    def find_gap(self, result: Result) -> Gap | None:
+    def find_gap(self, result: Result) -> Obstacle | None:
         if self.gaps is None or self.bundle is None or self.code is None or result.status is Status.CANCELLED:
             return None
         return self.gaps.judge_task(self.name, result, self.bundle, self.code.bundle)
@@ -123,7 +123,7 @@ class Outcomes:
         self._entries: list[Any] = []
         self._error: BaseException | None = None
         self._is_judged = False
-        self._value_gap: Gap | None = None
+        self._value_gap: Obstacle | None = None
         if result.status is Status.COMPLETED:
             self._decode(stream)
         else:
@@ -183,7 +183,7 @@ class Outcomes:
         if gap is None and self._files is not None:
             gap = gaps.judge_files(self.result, self._files.find_obstacle(index))
         if gap is not None:
-            gaps.report(self._route.name, gap)
+            gaps.router.keep_call(self._route.name, gap)
             raise NeedsThisMachine
 
     def list_files(self, index: int) -> list[Stored]:

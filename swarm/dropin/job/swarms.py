@@ -1,4 +1,4 @@
-"""The two places where a drop-in's job can run: other machines, and the local swarm."""
+"""The two swarms on which a drop-in's job can run: other machines, and the local swarm."""
 
 from __future__ import annotations
 
@@ -26,24 +26,25 @@ from swarm.content.layout import LAYOUT_LABEL, Layout
 from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
+from swarm.dropin import reasons
+from swarm.dropin.calls import Context
 from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.files.installed import send_installed
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
-from swarm.dropin.lanes.calls import Context
-from swarm.dropin.lanes.gaps import Gaps
-from swarm.dropin.lanes.output import OutputRelay
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.reuse import Succession, hold_succession
-from swarm.dropin.lanes.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
-from swarm.dropin.lanes.stragglers import Stragglers
+from swarm.dropin.job.reuse import Succession, hold_succession
+from swarm.dropin.job.stragglers import Stragglers
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT, add_caveat
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import LAUNCH, Placement
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.receiving.output import OutputRelay
+from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names
@@ -118,9 +119,7 @@ class OtherMachines(SharedSwarm):
         self.are_isolated = False
         self.gaps: Gaps | None = None
         if pool.placement.falls_back:
-            self.gaps = Gaps(
-                self._is_isolated, is_sharing=self.is_sharing, is_ordered=count == 1, is_private=bool(options.places)
-            )
+            self.gaps = Gaps(pool.router, self._is_isolated, is_private=bool(options.places))
         #: Whether each worker isolates its calls, by its address.
         self._isolation: Final[dict[str, bool]] = {}
         self._run: Run | None = None
@@ -332,7 +331,7 @@ class OtherMachines(SharedSwarm):
             self._code = project, Bundle(name, project, upload, NOTICES, functools.partial(self._prepare, run))
         for module in () if self.is_in_place else sorted(new & state.own_modules):
             if any(one.distribution is None and not self._code[0].has_module(one) for one in resolve_import(module)):
-                raise NeedsThisMachine(f"a module that is not sent ({module})")
+                raise NeedsThisMachine(reasons.UNSENT_MODULE.about(module))
         self._modules.update(new)
         if self._relay is None:
             self._relay = OutputRelay(run.client, run.job)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import operator
 import pkgutil
 import signal
@@ -13,26 +12,27 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
 from swarm.content.dropin_format import RUNNER
+from swarm.dropin import reasons
 from swarm.dropin.encoding import library_options
 from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, pickle_alone
 from swarm.dropin.guest.batches import CHANGED_GLOBALS
 from swarm.dropin.guest.layers import import_submodule, set_global
-from swarm.dropin.lanes.definitions import Definitions, Step
-from swarm.dropin.lanes.inheritance import list_seeded
-from swarm.dropin.lanes.libraries import Libraries
-from swarm.dropin.lanes.names import name_function, unwrap_partial
-from swarm.dropin.lanes.places import OtherMachines
-from swarm.dropin.lanes.pool import PoolSettings
+from swarm.dropin.job.swarms import OtherMachines
+from swarm.dropin.keys.inheritance import list_seeded
+from swarm.dropin.names import name_function, unwrap_partial
 from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.sources import find_edited
 from swarm.dropin.pickles.state import Global, Layer, State, is_own
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.placement import Placement
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.sending.definitions import Definitions, Step
+from swarm.dropin.sending.libraries import Libraries
 from swarm.errors import SwarmError
 from swarm.formatting.paths import show_path
 from swarm.privacy.source import describe_function
@@ -49,9 +49,9 @@ class Imitation:
         state: The state whose layers are sent.
     """
 
-    def __init__(self, pool: PoolSettings, place: OtherMachines, program: Globals, state: State) -> None:
+    def __init__(self, pool: PoolSettings, swarm: OtherMachines, program: Globals, state: State) -> None:
         self._pool: Final = pool
-        self._place: Final = place
+        self._swarm: Final = swarm
         self._program: Final = program
         self._state: Final = state
         context = pool.processes.context
@@ -59,9 +59,8 @@ class Imitation:
         initializer = unwrap_partial(pool.processes.initializer)
         self._initializer: Final = initializer
         name = f"{getattr(initializer, '__module__', '')}.{getattr(initializer, '__qualname__', '')}"
-        # A method would form a cycle, which would keep the program's objects from being finalised.
-        self._refuse: Final = functools.partial(_refuse, pool.placement)
-        self._libraries: Final = Libraries(program, place, name, self._refuse)
+        self._refuse: Final = pool.router.refuse
+        self._libraries: Final = Libraries(program, swarm, name, self._refuse)
         self._definitions: Final = Definitions(state, self._refuse)
         self._compared: Final[set[Global | None]] = set()
         #: The effects of the functions that have been called, in order, each with its name.
@@ -85,7 +84,7 @@ class Imitation:
             NeedsThisMachine: Workers would give other results.
         """
         if sys.flags.bytes_warning or sys.flags.dev_mode:
-            self._refuse(f"an option of Python that workers lack ({'-X dev' if sys.flags.dev_mode else '-b'})")
+            self._refuse(reasons.PYTHON_OPTION.about("-X dev" if sys.flags.dev_mode else "-b"))
         keys = [key for key in (None, *self._state.values) if key not in self._compared]
         self._compared.update(keys)
         if difference := self._program.find_change(self._state, keys):
@@ -96,9 +95,9 @@ class Imitation:
                 self._definitions.check_reducers()
                 self._check_effects()
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
-            self._refuse("inspect.getsource(), but workers lack the source of the main module")
+            self._refuse(reasons.OWN_SOURCE)
         if "current_process" in self._state.names and self._pool.processes.dill_pickler is not None:
-            self._refuse("multiprocess.current_process(), which is the same in all processes of workers")
+            self._refuse(reasons.PROCESS_NAME)
         if "_identity" in self._state.names and "current_process" in self._state.names:
             add_caveat("the numbers in current_process()._identity are random on workers, and do not start at 1.")
 
@@ -110,8 +109,8 @@ class Imitation:
         """
         steps: list[Step] = []
         if self._start_method == "fork":
-            if file := find_edited(self._place.project):
-                self._refuse(f"a module that has been edited since its import ({show_path(file)})")
+            if file := find_edited(self._swarm.project):
+                self._refuse(reasons.EDITED_MODULE.about(show_path(file)))
             yield from self._list_imports()
             steps += (*self._list_handlers(), *self._list_held())
         with self._refuse_on_error():
@@ -134,7 +133,7 @@ class Imitation:
         except (NeedsThisMachine, SwarmError):
             raise
         except Exception as exc:  # noqa: BLE001 -- the program's objects may raise anything
-            self._refuse(f"code that cannot be checked ({type(exc).__name__})")
+            self._refuse(reasons.UNCHECKED_CODE.about(type(exc).__name__))
 
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
@@ -151,7 +150,7 @@ class Imitation:
                 if initializer.has_seed and not effects.has_seed:
                     kept.append("a random generator")
                 if kept:
-                    self._refuse(f"one process, which keeps state between calls ({kept[0]})")
+                    self._refuse(reasons.SINGLE_PROCESS.about(kept[0]))
             else:
                 self._check_reads(name, effects, earlier)
                 for module in unseeded:
@@ -171,7 +170,7 @@ class Imitation:
         for key in sorted((effects.changed | effects.assigned) & arrays.keys()):
             array = arrays[key]
             if any(one is not array and numpy["may_share_memory"](one, array) for one in arrays.values()):
-                self._refuse(f"an array that calls change, and that shares its memory with another global ({key})")
+                self._refuse(reasons.ARRAY_VIEW.about(key))
 
     def _check_main_block(self, initializer: Effects) -> None:
         """Check for a global that the main block has changed through a call. New interpreters skip that block."""
@@ -189,7 +188,7 @@ class Imitation:
         for key in sorted(changed & self._state.values.keys()):
             is_imported = key.module != MAIN or key.name in script.names
             if is_imported and type(self._state.values[key]) not in (FunctionType, ModuleType):
-                self._refuse(f"a global that new interpreters may have with another value ({key})")
+                self._refuse(reasons.DIVERGING_GLOBAL.about(key))
 
     def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:
         """Check for a global that another function's calls have assigned. Workers have other processes than those."""
@@ -202,7 +201,7 @@ class Imitation:
                         "Set it in the pool's initializer.",
                     )
                 if is_late:
-                    self._refuse(f"a global that earlier calls have assigned ({min(names)})")
+                    self._refuse(reasons.ASSIGNED_GLOBAL.about(min(names)))
 
     def _list_changed(self) -> Iterator[Layer]:
         """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""
@@ -231,14 +230,14 @@ class Imitation:
                 self._state.pickle_part(handler)
                 yield signal.signal, (int(number), handler)
             else:
-                self._refuse(f"a signal handler that cannot be sent ({number.name})")
+                self._refuse(reasons.SIGNAL_HANDLER.about(number.name))
 
     def _list_options(self) -> Iterator[Step]:
         """Yield the steps that set a library's options that are functions, when calls first use it."""
         for library in library_options.list_used(self._options, self._state.modules):
             options = self._options.pop(library)
             if name := next((name for name, value in options.items() if not self._has_only_code(value)), None):
-                self._refuse(f"an option of {library} that cannot be sent ({name})")
+                self._refuse(reasons.LIBRARY_OPTION.about(library, name))
             else:
                 self._state.add_fingerprint(f"a function of {library}", self._state.pickle_part(options).data)
                 yield from library_options.list_function_steps(library, options)
@@ -250,13 +249,13 @@ class Imitation:
         if type(value) is BuiltinFunctionType and type(value.__self__) is str:  # such as "{:.2f}".format
             value = value.__self__
         if type(value) is str:
-            return not self._place.has_secret(value.encode(errors="replace"))
+            return not self._swarm.has_secret(value.encode(errors="replace"))
         if type(value) is not FunctionType:
             return value is None or (is_definition(value) and value.__module__ == "builtins")
         if value.__closure__ or not Effects(value).read <= self._state.values.keys():
             return False
         data = _try_pickling(value)
-        return data is not None and not any(map(self._place.has_secret, (data, describe_function(value))))
+        return data is not None and not any(map(self._swarm.has_secret, (data, describe_function(value))))
 
     def _list_held(self) -> Iterator[Step]:
         """Yield the steps that give a module's decorated functions their defaults, and what their closures hold.
@@ -288,8 +287,8 @@ class Imitation:
         """Return whether an object in a closure is a global that workers get."""
         if (key := self._state.find_global(value)) is None or (data := _try_pickling(value)) is None:
             return False
-        if key not in self._state.values and self._place.has_secret(data):
-            self._refuse(f"a global that may be secret ({key})")
+        if key not in self._state.values and self._swarm.has_secret(data):
+            self._refuse(reasons.SECRET_GLOBAL.about(key))
             return False
         self._state.add_global(*key)
         return True
@@ -310,9 +309,3 @@ def _find_path(function: FunctionType) -> str | None:
             path += ".__wrapped__"
         return None if function.__module__ == MAIN else path
     return None
-
-
-def _refuse(placement: Placement, difference: str) -> None:
-    if placement.falls_back:
-        raise NeedsThisMachine(difference)
-    add_caveat(f"the pool uses {difference}.")

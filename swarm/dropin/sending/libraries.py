@@ -9,14 +9,16 @@ from typing import Final
 
 from swarm.code.packing import Project
 from swarm.code.usage import find_distribution, list_referenced, list_required
+from swarm.dropin import reasons
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
-from swarm.dropin.lanes.places import OtherMachines
+from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
 from swarm.dropin.pickles.library_values import Address, Description
 from swarm.dropin.pickles.state import Layer, State, is_own
+from swarm.dropin.reasons import Obstacle
 from swarm.functions.distributions import Distribution
 
 __all__: list[str] = []
@@ -30,9 +32,11 @@ class Libraries:
         refuse: Gets the description of a change that cannot be sent.
     """
 
-    def __init__(self, program: Globals, place: OtherMachines, initializer: str, refuse: Callable[[str], None]) -> None:
+    def __init__(
+        self, program: Globals, swarm: OtherMachines, initializer: str, refuse: Callable[[Obstacle], None]
+    ) -> None:
         self._program: Final = program
-        self._place: Final = place
+        self._swarm: Final = swarm
         self._initializer: Final = initializer
         self._refuse: Final = refuse
         self._compared: Final[set[Variable]] = set()
@@ -40,7 +44,7 @@ class Libraries:
 
     def take_layer(self, state: State) -> Layer | None:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
-        project = self._place.project
+        project = self._swarm.project
         all_sites = list(
             list_sites(state.list_loaded(), functools.cache(functools.partial(is_used, state, project.imported)))
         )
@@ -72,7 +76,7 @@ class Libraries:
             changes = find_changes(variables, self._program.run_as_inherited) if variables else []
         except ComparisonFailed:
             self._changed.update(map(str, variables))
-            self._refuse(f"a setting that cannot be compared with its default ({variables[0]})")
+            self._refuse(reasons.UNCOMPARED_SETTING.about(variables[0]))
             return []
         self._changed.update(str(change.variable) for change in changes)
         return changes
@@ -80,11 +84,11 @@ class Libraries:
     def _may_send(self, change: Change, sites: Sequence[Site], uncertain: Collection[str]) -> bool:
         name = str(change.variable)
         if name in uncertain:
-            self._refuse(f"a setting that new interpreters may have with another value ({name})")
+            self._refuse(reasons.DIVERGING_SETTING.about(name))
         elif change.data is None or any(map(is_own, change.list_modules())):
-            self._refuse(f"a setting that cannot be sent ({name})")
-        elif change.may_be_secret(sites) or self._place.has_secret(change.data):
-            self._refuse(f"a setting that may be secret ({name})")
+            self._refuse(reasons.UNSENDABLE_SETTING.about(name))
+        elif change.may_be_secret(sites) or self._swarm.has_secret(change.data):
+            self._refuse(reasons.SECRET_SETTING.about(name))
         else:
             return True
         return False
@@ -100,7 +104,7 @@ class Libraries:
         is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
         is_missing = has_run and not is_seen
         if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
-            self._refuse(f"a registration that cannot be sent ({site.target})")
+            self._refuse(reasons.REGISTRATION.about(site.target))
         elif site.is_setter and is_missing:
             add_caveat(f"workers lack the effect of {site.target}().", "Call it in the pool's initializer.")
 

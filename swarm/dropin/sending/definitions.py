@@ -8,10 +8,12 @@ from collections.abc import Callable, Iterator
 from types import FunctionType
 from typing import Any, Final
 
+from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import build_registration, has_exact_copy, is_dispatcher
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.pickles.reducers import list_own_reducers
 from swarm.dropin.pickles.state import State, is_own
+from swarm.dropin.reasons import Obstacle
 
 __all__: list[str] = []
 
@@ -25,7 +27,7 @@ class Definitions:
         refuse: Gets the description of a difference.
     """
 
-    def __init__(self, state: State, refuse: Callable[[str], None]) -> None:
+    def __init__(self, state: State, refuse: Callable[[Obstacle], None]) -> None:
         self._state: Final = state
         self._refuse: Final = refuse
         self._registered: Final[set[tuple[int, int]]] = set()
@@ -33,16 +35,16 @@ class Definitions:
     def check_copies(self) -> None:
         for kind in self._state.list_classes():
             if kind.__module__ == MAIN and not has_exact_copy(kind):
-                self._refuse(f"an enum whose members cannot be copied ({kind.__qualname__})")
+                self._refuse(reasons.UNCOPIED_ENUM.about(kind.__qualname__))
         for name in self._state.redefined:
-            self._refuse(f"a global that cannot be pickled, and refers to a class of earlier calls ({name})")
+            self._refuse(reasons.REDEFINED_CLASS.about(name))
 
     def check_reducers(self) -> None:
         """Check for a reducer that results may need. Workers do not use ``ForkingPickler``."""
         classes = self._state.list_classes()
         for kind in list_own_reducers():
             if kind in classes or not is_own(kind.__module__):
-                self._refuse(f"a reducer that is registered with ForkingPickler ({kind.__qualname__})")
+                self._refuse(reasons.REDUCER.about(kind.__qualname__))
 
     def list_registrations(self) -> Iterator[Step]:
         """Yield the steps that repeat new registrations with abstract classes and with generic functions."""

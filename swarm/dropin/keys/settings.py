@@ -18,21 +18,21 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN
-from swarm.dropin.lanes.fingerprints import list_imported
-from swarm.dropin.lanes.recorder import digest_value
+from swarm.dropin.keys.fingerprints import list_imported
 from swarm.dropin.loading import load
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import Variable, list_sites, list_source_files
 from swarm.dropin.pickles.library_values import HEADER, Address, Description, describe_variables
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import read_source
+from swarm.dropin.recorder import digest_value
 from swarm.dropin.resuming.records import Settings
 from swarm.dropin.resuming.runs import STARTED_NS, Runs
 
 __all__: list[str] = []
 
 DIGEST_BYTES: Final = 8
-LIBRARIES: Final = "swarm.dropin.lanes.libraries"
+LIBRARIES: Final = "swarm.dropin.sending.libraries"
 #: Searching this much source takes about 20 ms.
 _SMALL_PROJECT_BYTES: Final = 40_000
 #: More source is searched once the program has run about ten times as long as that takes.

@@ -13,29 +13,30 @@ import attrs
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.calls import ISOLATED_LABEL
+from swarm.dropin import reasons
 from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.dropin.guest import runner
 from swarm.dropin.guest.own import Invocation
-from swarm.dropin.lanes import shared_files
-from swarm.dropin.lanes.earlier import EarlierResults
-from swarm.dropin.lanes.fingerprints import Basis, list_dependencies
-from swarm.dropin.lanes.imitation import Imitation
+from swarm.dropin.job.own_hosts import OwnHosts
+from swarm.dropin.job.shipment import Shipment
+from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorkers
+from swarm.dropin.keys.fingerprints import Basis, list_dependencies
 from swarm.dropin.lanes.job import JobLane
-from swarm.dropin.lanes.names import name_program
-from swarm.dropin.lanes.own_hosts import OwnHosts
-from swarm.dropin.lanes.places import OtherMachines, ThisMachine, UnsuitableWorkers
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.shipment import Shipment
+from swarm.dropin.names import name_program
 from swarm.dropin.notices import Caveats, add_caveat
 from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.state import Layer, State, is_own
 from swarm.dropin.placement import Placement
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.sending import shared_files
+from swarm.dropin.sending.earlier import EarlierResults
+from swarm.dropin.sending.imitation import Imitation
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain
 from swarm.functions.source import ARGUMENT_READERS
@@ -64,7 +65,7 @@ class Sender:
     def __init__(self, pool: PoolSettings, program: Globals) -> None:
         self.is_refused = False
         self.caveats: Final = Caveats()
-        self.place: Final = _choose_place(pool)(pool, program.environment)
+        self.swarm: Final = _choose_swarm(pool)(pool, program.environment)
         self._pool: Final = pool
         #: The own lane has had the calls for a while, and has given them their keys.
         self._is_late: Final = pool.placement is Placement.BOTH
@@ -75,22 +76,22 @@ class Sender:
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._shipments: Final[dict[str, Shipment]] = {}
-        self._file_sender: shared_files.Sender | None = None
+        self._uploader: shared_files.FileUploader | None = None
         self._files = shared_files.Version()
         self.begin(program)
-        self.dispatcher: Final = Dispatcher(self.place, functools.partial(_open_session, self.place))
-        self.lane: Final = JobLane(self.place, self.dispatcher, pool.recorder)
+        self.dispatcher: Final = Dispatcher(self.swarm, functools.partial(_open_session, self.swarm))
+        self.lane: Final = JobLane(self.swarm, self.dispatcher, pool)
 
     def begin(self, program: Globals) -> None:
         """Let later calls have other globals."""
         self.program = program
-        self._state = State(self.place.check, origin=program.state)
+        self._state = State(self.swarm.check, origin=program.state)
         self._layers: list[Part] = []
-        self._settings = self.place.read_settings(program)
+        self._settings = self.swarm.read_settings(program)
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
         self._imitation: Imitation | None = None
-        if isinstance(self.place, OtherMachines):
-            self._imitation = Imitation(self._pool, self.place, program, self._state)
+        if isinstance(self.swarm, OtherMachines):
+            self._imitation = Imitation(self._pool, self.swarm, program, self._state)
             self._unsent.append(Layer(self._imitation.pickle_start(), [], []))
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
@@ -101,7 +102,7 @@ class Sender:
     @property
     def remote_state(self) -> State | None:
         """The state that other machines get. The local swarm has none."""
-        return self._state if isinstance(self.place, OtherMachines) else None
+        return self._state if isinstance(self.swarm, OtherMachines) else None
 
     def release(self) -> None:
         self._state.release()
@@ -110,7 +111,7 @@ class Sender:
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
         try:
-            return self.place.size or self.place.wait_for_processes(self.lane.get_run())
+            return self.swarm.size or self.swarm.wait_for_processes(self.lane.get_run())
         except ConfigurationError as exc:
             self.is_refused = not isinstance(exc, UnsuitableWorkers)
             raise
@@ -126,11 +127,11 @@ class Sender:
         subject = f"a call of {name}()"
         for part in parts:
             if not part.is_checked:
-                self.place.check(part.read(), subject)
+                self.swarm.check(part.read(), subject)
                 part.is_checked = True
         # The search would slow down the shortest calls.
         if invocation is None or invocation[2] or not _NUMBERS.issuperset(map(type, invocation[1])):
-            self.place.check(data, subject)
+            self.swarm.check(data, subject)
 
     def ship(self, name: str, map_key: object, arguments: object = None) -> Shipment:
         """Send the code, globals and files for a call that has been pickled.
@@ -152,7 +153,7 @@ class Sender:
         try:
             self._send_files(map_key, arguments)
         except ConfigurationError as exc:
-            if not (self.place.is_in_place or self.place.keep_in_place(exc)):
+            if not (self.swarm.is_in_place or self.swarm.keep_in_place(exc)):
                 raise
             self._tracker = None  # calls that run in place need no list of the files
             self._files = shared_files.Version()
@@ -176,7 +177,7 @@ class Sender:
 
     @property
     def are_workers_isolated(self) -> bool:
-        return isinstance(self.place, OtherMachines) and self.place.are_isolated
+        return isinstance(self.swarm, OtherMachines) and self.swarm.are_isolated
 
     def isolate(self, shipment: Shipment) -> Shipment:
         """Return a shipment that only isolated workers can take, whichever others join later."""
@@ -188,13 +189,13 @@ class Sender:
             self._tracker.request_listing()
 
     def open_earlier(self) -> EarlierResults:
-        return EarlierResults(self.place, self.lane, self._pool.recorder)
+        return EarlierResults(self.swarm, self.lane, self._pool.recorder)
 
     def _send_files(self, map_key: object, arguments: object) -> None:
         if self._tracker is None:
             return
-        if self._file_sender is None and isinstance(self.place, OtherMachines):
-            self._file_sender = shared_files.Sender(self._tracker, self.lane.get_run(), self.place.list_sent_code)
+        if self._uploader is None and isinstance(self.swarm, OtherMachines):
+            self._uploader = shared_files.FileUploader(self._tracker, self.lane.get_run(), self.swarm.list_sent_code)
         # The program's own writes wait for the lock, and must not wait for the root if it runs the calls itself.
         with contextlib.nullcontext() if self._is_late else LOCK:
             with LOCK:
@@ -202,8 +203,8 @@ class Sender:
             if not self._is_late:
                 self._pool.recorder.observe_files(self._tracker, changed)
             version = shared_files.Version()
-            if self._file_sender is not None and not self.place.is_in_place:
-                version = self._file_sender.send(changed)
+            if self._uploader is not None and not self.swarm.is_in_place:
+                version = self._uploader.send(changed)
         if version != self._files:
             self._files = version
             self._shipments.clear()
@@ -215,17 +216,17 @@ class Sender:
             state.add_fingerprint("the initializer", self._initializer.fingerprint)
         elif processes.initializer is not None and "the initializer" not in state.fingerprints:
             state.digest_value("the initializer", (processes.initializer, processes.initargs))
-        if self.place.is_fork:
+        if self.swarm.is_fork:
             state.digest_globals()
-        self.place.find_route(name, state, self.lane.get_run())  # this completes the bundle
+        self.swarm.find_route(name, state, self.lane.get_run())  # this completes the bundle
         if self._is_late:
             return b""
-        options = self.place.job_options
+        options = self.swarm.job_options
         basis = Basis(
-            choice=(type(self.place), self.place.may_pickle, options.labels, options.trusted_only, options.acceptance),
-            variables=self.place.list_variables(self._settings),
-            is_fork=self.place.is_fork,
-            code=self.place.list_sent_code(),
+            choice=(type(self.swarm), self.swarm.may_pickle, options.labels, options.trusted_only, options.acceptance),
+            variables=self.swarm.list_variables(self._settings),
+            is_fork=self.swarm.is_fork,
+            code=self.swarm.list_sent_code(),
         )
         dependencies = list_dependencies(state, self._pool, self._settings, basis)
         return self._pool.recorder.define(name, dependencies, state.generators)
@@ -236,9 +237,9 @@ class Sender:
             initializer = (self._initializer, self._create_shipment(self._pool.initializer_name, None))
         return Shipment(
             definition=self._definition,
-            route=self.place.find_route(name, self._state, self.lane.get_run(), self._files.snapshot),
+            route=self.swarm.find_route(name, self._state, self.lane.get_run(), self._files.snapshot),
             fingerprint=self._fingerprint,
-            witness=self.place.witness,
+            witness=self.swarm.witness,
             state=self.program.number,
             layers=tuple(self._layers),
             updates=self._files.updates,
@@ -248,11 +249,11 @@ class Sender:
         )
 
     def _send_state(self, name: str) -> None:
-        if self._pool.processes.initializer is None or self._initializer is not None or self.place.is_fork:
+        if self._pool.processes.initializer is None or self._initializer is not None or self.swarm.is_fork:
             self._send_layers(name)
             return
         part = self._parts.find(self._pickle_initializer(self._state))
-        self.place.check(part.read() if part.upload is None else b"", "the initializer")
+        self.swarm.check(part.read() if part.upload is None else b"", "the initializer")
         self._send_layers(name)
         self._upload(part, MIN_PART_BYTES)
         self._initializer = part
@@ -264,10 +265,10 @@ class Sender:
         except (NeedsThisMachine, ConfigurationError):
             raise
         except Exception as exc:  # a fork would not have to pickle it
-            raise NeedsThisMachine(f"an initializer that cannot be pickled ({exc})") from exc
+            raise NeedsThisMachine(reasons.UNPICKLABLE_INITIALIZER.about(exc)) from exc
 
     def _send_layers(self, name: str) -> None:
-        if self.place.is_fork:
+        if self.swarm.is_fork:
             return
         if self._is_interrupted:
             raise ConfigurationError("the pool was interrupted while it read the globals; create a new one")
@@ -280,19 +281,19 @@ class Sender:
         if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
             self._has_arguments = True
             step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
-            self.place.check(step, "the command line")
+            self.swarm.check(step, "the command line")
             self._unsent.append(Layer(step, ["sys.argv"], []))
         self.count_processes()  # nothing is sent without both consents
-        self.place.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
+        self.swarm.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
         if self._imitation is not None:
             self._is_interrupted = True
             self._unsent += self._imitation.take_layers()
             self._is_interrupted = False
-            self.place.find_route(name, self._state, self.lane.get_run())
-        if variables := self.place.release_variables(self._state):
+            self.swarm.find_route(name, self._state, self.lane.get_run())
+        if variables := self.swarm.release_variables(self._state):
             self._unsent.insert(0, variables)  # modules read them on import
         for layer in self._unsent:
-            self.place.announce(layer, self._state)
+            self.swarm.announce(layer, self._state)
         self._upload_layers()
 
     def _check_process_id(self) -> None:
@@ -324,11 +325,11 @@ class Sender:
             part.data = None
 
 
-def _choose_place(pool: PoolSettings) -> type[OtherMachines | ThisMachine]:
+def _choose_swarm(pool: PoolSettings) -> type[OtherMachines | ThisMachine]:
     if pool.placement is Placement.LOCAL_SWARM:
         return ThisMachine
     return OwnHosts if pool.options.places else OtherMachines
 
 
-def _open_session(place: OtherMachines | ThisMachine, resources: contextlib.ExitStack) -> Session:
-    return open_session(place, place.job_options, (), name_program(), resources)
+def _open_session(swarm: OtherMachines | ThisMachine, resources: contextlib.ExitStack) -> Session:
+    return open_session(swarm, swarm.job_options, (), name_program(), resources)

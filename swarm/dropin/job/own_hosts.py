@@ -14,13 +14,13 @@ import msgspec
 from swarm.code.packing import Project
 from swarm.content.calls import IN_PLACE_LABEL
 from swarm.content.manifest import ContentRef
-from swarm.dropin.lanes.places import OtherMachines
-from swarm.dropin.lanes.pool import PoolSettings
-from swarm.dropin.lanes.routes import PickledRoute
+from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.pickles.restrictions import NeedsThisMachine
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import open_hub
+from swarm.dropin.pool import PoolSettings
+from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.receiving.routes import PickledRoute
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.jobs.runner import Run

@@ -5,8 +5,8 @@ from __future__ import annotations
 import attrs
 
 from swarm.content.call_values import InputFile
-from swarm.dropin.lanes.routes import PickledRoute
 from swarm.dropin.pickles.parts import Part
+from swarm.dropin.receiving.routes import PickledRoute
 from swarm.functions.definitions import Definition
 
 __all__: list[str] = []

@@ -55,7 +55,7 @@ class _Update(NamedTuple):
     source: bytes | InputFile
 
 
-class Sender:
+class FileUploader:
     """The sender of the files. ``list_code`` returns those of the bundle, which has given its own notices."""
 
     def __init__(self, tracker: Tracker, run: Run, list_code: Callable[[], Iterable[Path]]) -> None:

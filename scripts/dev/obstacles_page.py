@@ -1,0 +1,27 @@
+"""The reference page that lists why calls stay on the program's machine."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm.dropin import reasons
+from swarm.dropin.reasons import Obstacle
+from swarm.pool.notices import _TEXTS
+
+
+def obstacles() -> Iterator[str]:
+    records = [one.about("…", "…") for one in vars(reasons).values() if isinstance(one, Obstacle) and one.kind]
+    observed = [reasons.describe_difference(kind, "PATH") for kind in _TEXTS]
+    yield "# Why calls stay on your machine\n"
+    yield 'A pool\'s notice says that a function "runs on this machine", and gives one of these causes.'
+    yield "See [where calls run](placement.md) for the rules.\n"
+    yield from _tabulate("The pool uses", [one for one in records if one.kind == reasons.USED])
+    yield ""
+    yield from _tabulate("A call stays because", [*observed, *(one for one in records if one.kind != reasons.USED)])
+
+
+def _tabulate(heading: str, records: list[Obstacle]) -> Iterator[str]:
+    yield f"| {heading} | Remedy |\n|---|---|"
+    for record in records:
+        cause = record.cause.partition("\n")[0].removesuffix(", such as:").removesuffix(" (…)").rstrip(":")
+        yield f"| {cause} | {' '.join(record.remedy.split())} |".replace("__", r"\_\_")

@@ -1,0 +1,3 @@
+"""The keys by which a resumed run recognizes a call, and what its result depends on."""
+
+__all__: list[str] = []

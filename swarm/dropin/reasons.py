@@ -1,0 +1,169 @@
+"""Every reason for which calls stay on this machine. ``routing`` acts on them.
+
+The notices and ``docs/reference/obstacles.md`` are made from these records, so a new reason needs no other text.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from swarm.content.environment import Kind
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
+from swarm.errors import SwarmError
+
+__all__: list[str] = []
+
+#: The kind of the obstacles whose cause is something that the whole pool uses, such as "a lock".
+USED: Final = "used"
+
+
+class Obstacle(NamedTuple):
+    """A reason why workers do not get a call, or why a worker's attempt does not count.
+
+    Attributes:
+        kind: Obstacles of one kind count as the same failure. Without one, nothing is reported.
+        cause: Completes "runs on this machine, because". Details follow on further lines.
+        remedy: What would let workers help.
+        is_final: No worker will ever serve the function.
+        is_repaired: Workers may try again at once.
+        is_conflict: It counts only while the own lane runs calls too.
+    """
+
+    kind: str | None
+    cause: str = ""
+    remedy: str = ""
+    is_final: bool = False
+    is_repaired: bool = False
+    is_conflict: bool = False
+
+    def about(self, *details: object) -> Obstacle:
+        """Return a copy whose placeholders are filled in."""
+        return self._replace(cause=self.cause.format(*details), remedy=self.remedy.format(*details))
+
+    @property
+    def clause(self) -> str:
+        return f"its pool uses {self.cause}" if self.kind == USED else self.cause
+
+    def explain(self, subject: str) -> str:
+        """Return the notice for a subject such as "A call of f()"."""
+        ending = "" if "\n" in self.cause else "."
+        return f"{subject} runs on this machine, because {self.clause}{ending}\n{self.remedy}".rstrip()
+
+
+#: The call runs here, and there is nothing to tell the user.
+SILENT: Final = Obstacle(None)
+#: The attempt's process may have cached what an earlier call has missed, and a worker of 0.4.0 would not say so again.
+TAINTED: Final = Obstacle(None, is_repaired=True)
+
+
+class NeedsThisMachine(Exception):
+    """Calls must be left to the own lane. The message is the cause of the ``obstacle``."""
+
+    def __init__(self, obstacle: Obstacle = SILENT) -> None:
+        super().__init__(obstacle)
+        self.obstacle: Final = obstacle
+
+    def __str__(self) -> str:
+        return self.obstacle.cause
+
+
+# What the program uses. These are found before a call is sent.
+DISK_CACHE: Final = Obstacle(USED, "a joblib.Memory cache")
+PIPE: Final = Obstacle(USED, "a pipe")
+MANAGER: Final = Obstacle(USED, "a manager")
+QUEUE: Final = Obstacle(USED, "a queue")
+LOCK: Final = Obstacle(USED, "a lock")
+SHARED_MEMORY: Final = Obstacle(USED, "shared memory")
+OPEN_FILE: Final = Obstacle(USED, "an open file or socket")
+PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})")
+OWN_SOURCE: Final = Obstacle(USED, "inspect.getsource(), but workers lack the source of the main module")
+PROCESS_NAME: Final = Obstacle(USED, "multiprocess.current_process(), which is the same in all processes of workers")
+EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})")
+UNSENT_MODULE: Final = Obstacle(USED, "a module that is not sent ({})")
+UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
+SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})")
+ARRAY_VIEW: Final = Obstacle(USED, "an array that calls change, and that shares its memory with another global ({})")
+DIVERGING_GLOBAL: Final = Obstacle(USED, "a global that new interpreters may have with another value ({})")
+ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})")
+CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})")
+SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})")
+UNPICKLABLE_GLOBAL: Final = Obstacle(USED, "a global that cannot be pickled ({})")
+REDEFINED_CLASS: Final = Obstacle(USED, "a global that cannot be pickled, and refers to a class of earlier calls ({})")
+CHANGED_INITARGS: Final = Obstacle(USED, "arguments for its initializer that have changed since it was created")
+UNPICKLABLE_INITIALIZER: Final = Obstacle(USED, "an initializer that cannot be pickled ({})")
+CLASS_HOOK: Final = Obstacle(USED, "a class of the main module with its own metaclass or __init_subclass__")
+UNCOPIED_ENUM: Final = Obstacle(USED, "an enum whose members cannot be copied ({})")
+REDUCER: Final = Obstacle(USED, "a reducer that is registered with ForkingPickler ({})")
+SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})")
+LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})")
+UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})")
+DIVERGING_SETTING: Final = Obstacle(USED, "a setting that new interpreters may have with another value ({})")
+UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})")
+SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})")
+REGISTRATION: Final = Obstacle(USED, "a registration that cannot be sent ({})")
+RETURNED_ARGUMENT: Final = Obstacle(
+    "argument", "it changes and returns {}, which the calls of a chunk share", "Give each call its own copy."
+)
+
+# What the pool or its swarm is.
+UNSENDABLE: Final = Obstacle("unsendable", "workers cannot help:\n\t{}")
+MISSING_PYTHON: Final = Obstacle(
+    "python",
+    "no worker can get Python {}",
+    "To let workers help, their owners can run 'uv python install {}', and restart them.",
+)
+POOL_SUBCLASS: Final = Obstacle("pool", "{} is a subclass of {}")
+START_METHOD: Final = Obstacle("pool", "it starts its processes with {}")
+DILL_SETTING: Final = Obstacle("pool", "it uses dill's setting {}")
+LOKY_REDUCERS: Final = Obstacle("pool", "it has its own reducers")
+LOKY_INITIALIZER: Final = Obstacle("pool", "it has an initializer")
+NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with-local or --on")
+
+# What a worker's attempt has lacked. See also ``describe_difference``.
+NETWORK: Final = Obstacle(
+    Kind.NETWORK, "it needs the network{}", "To let workers help, their owners can start them with --grant network."
+)
+WITHHELD_VARIABLE: Final = Obstacle("withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True)
+LIBRARY_CACHE: Final = Obstacle(
+    Kind.CACHE, "it looked for files in a cache that only this machine has:\n  {0}", "To share it, use:\n  {1} …"
+)
+MISSING_MODULE: Final = Obstacle(Kind.MODULE, "a worker lacks one of its modules:\n\t{}")
+MISSING_PACKAGE: Final = Obstacle("package", "it uses {}, which workers cannot install", is_final=True)
+PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks")
+NO_ROOM: Final = Obstacle("room", "no worker has room for it:\n\t{}")
+FAILED_SETUP: Final = Obstacle("setup", "a worker could not set it up:\n\t{}", is_final=True)
+WORKER_ERROR: Final = Obstacle("error", "it failed on a worker:\n\t{}")
+UNCONFIRMED_ERROR: Final = Obstacle(
+    "unconfirmed",
+    "a call that succeeds here has failed on a worker:\n\t{}",
+    "If calls need something that the program registers or sets, do that in the pool's initializer. "
+    "If they fail at random, catch the exception in the function.",
+    is_final=True,
+)
+
+# What a worker has returned.
+UNSAFE_RESULT: Final = Obstacle("result", "a worker cannot return its result:\n\t{}")
+TEMPORARY_RESULT: Final = Obstacle(
+    "temporary",
+    "its result names a temporary file",
+    "To let workers help, set TMPDIR to a directory that you share with --files.",
+)
+LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
+REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}")
+CHANGED_FILE: Final = Obstacle("files", "another call or the program has also changed:\n  {}", is_conflict=True)
+UPDATED_FILE: Final = Obstacle("files", "it updates a file that a call here may be updating:\n  {}", is_conflict=True)
+
+
+def describe_difference(kind: Kind, name: str) -> Obstacle:
+    """Return the obstacle for a worker's observation. ``swarm.Pool`` warns of those too, and so it has their texts."""
+    return Obstacle(kind, *NOTICES.describe_difference(kind, name))
+
+
+def describe_error(error: BaseException) -> Obstacle:
+    """Return the obstacle for an exception that has kept calls from being sent."""
+    if isinstance(error, NeedsThisMachine):
+        return error.obstacle
+    if not isinstance(error, SwarmError):
+        return UNSENDABLE.about(repr(error))
+    lines = f"{error}\n{error.hint or ''}".splitlines()
+    return UNSENDABLE.about("\n\t".join(line for line in lines if line and line != LOCAL_HINT))

@@ -1,0 +1,3 @@
+"""The results, files and output that workers return, and the checks that decide whether an attempt counts."""
+
+__all__: list[str] = []

@@ -1,0 +1,83 @@
+"""The decision whether workers may have a call. Other modules only find obstacles, and report them here."""
+
+from __future__ import annotations
+
+import collections
+import threading
+from typing import Final
+
+from swarm.dropin import reasons
+from swarm.dropin.calls import Call
+from swarm.dropin.counts import POOLS
+from swarm.dropin.notices import NOTICES, add_caveat
+from swarm.dropin.placement import Placement
+from swarm.dropin.reasons import NeedsThisMachine, Obstacle
+from swarm.errors import ConfigurationError
+
+__all__: list[str] = []
+
+#: Workers stop getting a function once they have failed it in the same way this often.
+MAX_STRIKES: Final = 3
+
+
+class Router:
+    """The router of one pool. Among the calls that it admits, the scheduler chooses by timings alone.
+
+    Args:
+        placement: The lanes that the user allows.
+        is_ordered: The pool has one process, so its calls must move to the own lane together, or not at all.
+
+    Attributes:
+        stopped: The functions that workers no longer get.
+    """
+
+    def __init__(self, placement: Placement, *, is_ordered: bool = False) -> None:
+        self.placement: Final = placement
+        self.is_ordered: Final = is_ordered
+        self.stopped: Final[set[str]] = set()
+        self._lock: Final = threading.RLock()
+        self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
+
+    def admits(self, call: Call) -> bool:
+        """Return whether workers may have a call."""
+        if call.is_staying or not call.is_prepared:
+            return False
+        if self.placement is Placement.BOTH and call.context.name in POOLS.differing:
+            return False
+        return call.context.name not in self.stopped
+
+    def refuse(self, obstacle: Obstacle) -> None:
+        """Stop the sending of globals with which workers could give other results. If calls cannot move, only warn."""
+        if self.placement.falls_back:
+            raise NeedsThisMachine(obstacle)
+        add_caveat(f"the pool uses {obstacle.cause}.")
+
+    def keep_pool(self, subject: str, error: BaseException) -> None:
+        """Say why no later call can be sent, or raise the error if such calls may not run here."""
+        if isinstance(error, ConfigurationError) and not self.placement.falls_back:
+            raise error
+        NOTICES.add(reasons.describe_error(error).explain(subject))
+
+    def keep_secret(self, function: str, error: ConfigurationError) -> None:
+        """Do the same for one call that has a secret. Other calls of its function may have none."""
+        if not self.placement.falls_back:
+            raise error from None
+        NOTICES.add(reasons.describe_error(error).explain(f"A call of {function}()"), key=f"{function} has a secret")
+
+    def keep_call(self, function: str, obstacle: Obstacle) -> None:
+        """Say once why a call runs on this machine, and stop offering a function that keeps failing."""
+        if obstacle.kind is None:
+            return
+        with self._lock:
+            if function in self.stopped:
+                return
+            self._strikes[function, obstacle.kind] += 1
+            strikes = self._strikes[function, obstacle.kind]
+            is_last = obstacle.is_final or self.is_ordered or strikes >= MAX_STRIKES
+            if is_last:
+                self.stopped.add(function)
+        if strikes == 1:
+            subject = f"{function}()" if is_last else f"A call of {function}()"
+            NOTICES.add(obstacle.explain(subject), key=f"{function} stays for {obstacle.kind}")
+        elif is_last:
+            NOTICES.add(f"All further calls of {function}() run on this machine.")
