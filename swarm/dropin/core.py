@@ -235,23 +235,24 @@ class Core:
         processes = self._pool.processes
         initializer = None if processes.initializer is None else (processes.initializer, processes.initargs)
         program = Globals(
-            has_options=processes.context is not None,  # loky sends no options
+            has_options=not processes.is_loky,  # loky sends no options
             initializer=initializer,
-            copies_definitions=processes.dill_pickler is not None,
+            copies_definitions=processes.is_dill,
         )
         program.environment.update(self._variables)
         return program
 
     def _start_own(self, *, is_pool: bool) -> None:
-        if self.starts_here and self.own.is_fork and not self.own.uses_loky:
+        is_fork = self._pool.processes.is_fork
+        if self.starts_here and is_fork and not self.own.uses_loky:
             self.own.start(self.own.size)
-        if self.own.is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
+        if is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
             self._program.keep()
         if self.own.uses_loky:
             return
-        if self.starts_here and (is_pool or self.own.is_fork):
+        if self.starts_here and (is_pool or is_fork):
             self.own.wake()
-        elif self._pool.placement is Placement.WORKERS and self.own.is_fork:
+        elif self._pool.placement is Placement.WORKERS and is_fork:
             self.own.start(min(self.own.size, os.cpu_count() or 1))
 
     def _create_scheduler(self) -> Scheduler:

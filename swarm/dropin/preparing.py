@@ -94,7 +94,7 @@ class Preparer:
         self._pool: Final = pool
         self._own: Final = own
         self._is_metered: Final = bool(pool.options.job.reward_wei) or pool.options.job.is_spot_checked
-        self._is_loky: Final = pool.processes.context is None
+        self._is_loky: Final = pool.processes.is_loky
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._tracker: Tracker | None = None
@@ -332,7 +332,7 @@ class Preparer:
                 for name, value in variables.items()
                 if name in options.variables or not is_secret_variable(name, value)
             },
-            is_fork=self._own.is_fork,
+            is_fork=self._pool.processes.is_fork,
         )
         dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)

@@ -32,6 +32,23 @@ class Processes:
     max_calls_per_child: int | None = None
     dill_pickler: Any = None
 
+    @property
+    def start_method(self) -> str:
+        """The start method of a drop-in's pool. Only loky's pools have no context."""
+        return "loky" if self.context is None else self.context.get_start_method()
+
+    @property
+    def is_fork(self) -> bool:
+        return self.start_method == "fork"
+
+    @property
+    def is_loky(self) -> bool:
+        return self.context is None
+
+    @property
+    def is_dill(self) -> bool:
+        return self.dill_pickler is not None
+
 
 def close_in_process(pid: int, close: Callable[[], None]) -> None:
     if pid == os.getpid():

@@ -145,8 +145,7 @@ class OtherMachines(SharedSwarm):
         self._relay: OutputRelay | None = None
         self._succession = Succession()
         self._is_graceful = False
-        context = pool.processes.context
-        self._imitates_fork: Final = context is not None and context.get_start_method() == "fork"
+        self._imitates_fork: Final = pool.processes.is_fork
 
     @property
     def project(self) -> Project:
@@ -432,7 +431,7 @@ class ThisMachine(LocalSwarm):
         self.job_options: Final = attrs.evolve(options.job, trusted_only=False)
         self.size: Final = self._size
         self.protected_calls = self._size + 1  # as in ProcessPoolExecutor
-        self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
+        self.is_fork: Final = processes.is_fork
         self.hash_seed: Final = pool.recorder.runs.hash_seed
         self.layout: Final = pool.layout
         self.witness: Final = pool.recorder.witness

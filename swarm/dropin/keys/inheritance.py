@@ -85,7 +85,7 @@ class Inheritance:
         self._program: Final = program
         self._runs: Final = pool.recorder.runs
         #: joblib's calls get no settings of libraries, and new copies of the script's globals.
-        self._is_loky: Final = pool.processes.context is None
+        self._is_loky: Final = pool.processes.is_loky
         self._is_serial: Final = pool.processes.max_workers == 1
         self._functions: Final[dict[object, _Function]] = {}
         #: Each function that has had a call after one of its sources, with that source.
@@ -227,8 +227,7 @@ class Inheritance:
         if processes.initargs and (module := find_seeded(function)):
             seeded.add(module)
         if not initializer.has_seed:
-            is_fork = processes.context is not None and processes.context.get_start_method() == "fork"
-            seeded |= list_seeded(self._program, is_fork=is_fork)
+            seeded |= list_seeded(self._program, is_fork=processes.is_fork)
         draws = {
             one.name: seeded & {*own.draws, *map(str, own.read)} for one, own in effects.items() if not own.has_seed
         }

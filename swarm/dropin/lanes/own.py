@@ -58,7 +58,7 @@ class OwnLane(Lane):
 
     def __init__(self, processes: Processes, size: int, recorder: Recorder, first: Globals, *, is_pool: bool) -> None:
         self.run_in_loky: RunInLoky | None = None
-        self.uses_loky = processes.context is None and not _sets_main_globals(processes.initializer)
+        self.uses_loky = processes.is_loky and not _sets_main_globals(processes.initializer)
         self.has_appended = False
         self.by_pid: Final[dict[int, Any]] = {}
         self._arguments: Final = processes
@@ -69,11 +69,10 @@ class OwnLane(Lane):
         self._processes: OwnProcesses | None = None
         #: The names of the main module that the processes have, or None if they do not import it.
         self._inherited: frozenset[str] | None = None
-        self.is_fork: Final = processes.context is not None and processes.context.get_start_method() == "fork"
-        if self.is_fork:
+        if processes.is_fork:
             search_libraries()
             self._inherited = frozenset(first.state.list_main_names())
-        elif processes.context is not None and _can_import_main(processes, first):
+        elif not processes.is_loky and _can_import_main(processes, first):
             self._inherited = read_script().names
             first.script = read_script()
 
@@ -83,7 +82,7 @@ class OwnLane(Lane):
 
     @property
     def start_s(self) -> float:
-        return 0.0 if self.is_fork else _INTERPRETER_START_S
+        return 0.0 if self._arguments.is_fork else _INTERPRETER_START_S
 
     def start(self, count: int) -> None:
         """Create some processes now. They run nothing until they are woken."""

@@ -54,8 +54,6 @@ class Imitation:
         self._swarm: Final = swarm
         self._program: Final = program
         self._state: Final = state
-        context = pool.processes.context
-        self._start_method: Final = "loky" if context is None else context.get_start_method()
         initializer = unwrap_partial(pool.processes.initializer)
         self._initializer: Final = initializer
         name = f"{getattr(initializer, '__module__', '')}.{getattr(initializer, '__qualname__', '')}"
@@ -73,8 +71,8 @@ class Imitation:
 
     def pickle_start(self) -> bytes:
         """Return the step that tells a worker whose rules to follow. One of 0.4.0 ignores it."""
-        keeps_globals = self._start_method == "loky" and self._initializer is not None
-        method = "spawn" if keeps_globals else self._start_method
+        keeps_globals = self._pool.processes.is_loky and self._initializer is not None
+        method = "spawn" if keeps_globals else self._pool.processes.start_method
         return pickle_alone(set_global, (RUNNER.module, "start_method", method))
 
     def check_calls(self) -> None:
@@ -91,12 +89,12 @@ class Imitation:
             self._refuse(difference)
         with self._refuse_on_error():
             self._definitions.check_copies()
-            if self._start_method != "loky":
+            if not self._pool.processes.is_loky:
                 self._definitions.check_reducers()
                 self._check_effects()
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse(reasons.OWN_SOURCE)
-        if "current_process" in self._state.names and self._pool.processes.dill_pickler is not None:
+        if "current_process" in self._state.names and self._pool.processes.is_dill:
             self._refuse(reasons.PROCESS_NAME)
         if "_identity" in self._state.names and "current_process" in self._state.names:
             add_caveat("the numbers in current_process()._identity are random on workers, and do not start at 1.")
@@ -108,20 +106,20 @@ class Imitation:
             NeedsThisMachine: Workers would give other results.
         """
         steps: list[Step] = []
-        if self._start_method == "fork":
+        if self._pool.processes.is_fork:
             if file := find_edited(self._swarm.project):
                 self._refuse(reasons.EDITED_MODULE.about(show_path(file)))
             yield from self._list_imports()
             steps += (*self._list_handlers(), *self._list_held())
         with self._refuse_on_error():
-            if self._start_method == "loky":
+            if self._pool.processes.is_loky:
                 yield from self._list_changed()
             else:
                 steps += (*self._list_options(), *self._definitions.list_registrations())
         yield from filter(None, [self._state.take_layer()])
         for function, args in steps:
             yield Layer(self._state.pickle_step(function, *args), [], [])
-        if self._start_method == "fork" or self._program.script is not None:
+        if self._pool.processes.is_fork or self._program.script is not None:
             with self._refuse_on_error():
                 yield from filter(None, [self._libraries.take_layer(self._state)])
 
@@ -138,7 +136,7 @@ class Imitation:
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
         earlier = set(self._effects)
-        seeded = list_seeded(self._program, is_fork=self._start_method == "fork")
+        seeded = list_seeded(self._program, is_fork=self._pool.processes.is_fork)
         for key, function in list(self._program.state.called.items()):
             if key in earlier:
                 continue
