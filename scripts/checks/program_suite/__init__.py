@@ -1,0 +1,1 @@
+"""The generator and the runner of ``scripts/checks/generated_programs``."""
