@@ -6,7 +6,6 @@ Retries, downloads and polling are implemented in ``swarm.api``. The client does
 
 from __future__ import annotations
 
-import hashlib
 import random
 import time
 import uuid
@@ -28,7 +27,7 @@ from swarm.api.joins import join_batches
 from swarm.api.open_jobs import OpenJobCalls
 from swarm.api.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.api.schedules import ScheduleCalls
-from swarm.api.submissions import chunks, common_fields, new_job_fields
+from swarm.api.submissions import build_headers, common_fields, new_job_fields, split_tasks
 from swarm.content import walk
 from swarm.errors import ApiError, MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
@@ -207,13 +206,11 @@ class Client(ScheduleCalls, OpenJobCalls):
         job_fields = new_job_fields(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
         )
-        for number, chunk in enumerate(chunks(tasks)):
+        for number, (chunk, has_more) in enumerate(split_tasks(tasks)):
             extra = job_fields if job is None else {}
             body = encode({"tasks": chunk, "job": job, **extra, **common})
-            key = hashlib.sha256(b"%s/%d/%s" % (token.encode(), number, body)).hexdigest()
-            response = self._connection.call(
-                "POST", "/v1/tasks", Submitted, body=body, headers={"Idempotency-Key": key}
-            )
+            headers = build_headers(token, number, body, has_more=has_more)
+            response = self._connection.call("POST", "/v1/tasks", Submitted, body=body, headers=headers)
             if job is None:
                 self._on_new_job(response.job)
             job = response.job

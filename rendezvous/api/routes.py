@@ -116,7 +116,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         submit.submit,
         roles=_OWNER,
         max_body_bytes=MAX_SUBMISSION_BYTES,
-        headers=(submit.IDEMPOTENCY_KEY,),
+        headers=(submit.IDEMPOTENCY_KEY, *submit.BATCH_HEADERS),
     ),
     Route(
         "GET",

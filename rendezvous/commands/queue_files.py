@@ -10,7 +10,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from rendezvous.ledger.transfer.format import JobState, describe_omissions
+from rendezvous.ledger.transfer.format import TEMPORARY_OMISSIONS, JobState, describe_omissions
 from rendezvous.policy.pauses import THE_IMPORT
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
@@ -95,6 +95,7 @@ class ExportSummary:
         self._paid: set[JobId] = set()
         self._running = 0
         self._is_earlier = False
+        self._premature: set[JobId] = set()
 
     def add(self, raw: bytes) -> None:
         line = msgspec.json.decode(raw, type=_Line)
@@ -108,6 +109,8 @@ class ExportSummary:
             self._omitted[line.job] = describe_omissions(line.state.job.omitted)
         elif (pause := line.state.job.pause) and pause.who == THE_IMPORT:
             self._omitted[line.job] = pause.why
+        if TEMPORARY_OMISSIONS.intersection(line.state.job.omitted):
+            self._premature.add(line.job)
         if line.state.lost_blocks:
             self._lost_blocks[line.job] += line.state.lost_blocks
         if line.status == Status.ACTIVE and line.state.is_main:
@@ -129,8 +132,10 @@ class ExportSummary:
     def describe(self) -> Iterator[str]:
         """Yield the closing lines: the number of jobs, and what remains to be done."""
         yield f"Exported {number_of(len(self._jobs), 'job')}."
-        if self._jobs:
-            yield "After the import, cancel each job on this root, or both roots will run it."
-        if self._paid:
+        if self._premature:  # a cancelled job could not be exported again
+            yield f"{number_of(len(self._premature), 'job')} cannot be moved yet. See the warnings, and export again."
+        if self._jobs - self._premature:
+            yield "After the import, cancel each moved job here, or both roots will run it."
+        if paid := self._paid - self._premature:
             yield "To avoid paying twice, run this while logged in to this root:"
-            yield from (f"  swarm cancel {job}" for job in sorted(self._paid))
+            yield from (f"  swarm cancel {job}" for job in sorted(paid))

@@ -30,6 +30,7 @@ from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
+from rendezvous.ledger.tasks.batches import end_submissions
 from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
 from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task, set_report
 from rendezvous.ledger.tasks.quarantine import requeue_held
@@ -343,6 +344,7 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
 
     if op.job is not None:
         close_job(tx, CloseJob(job=op.job, owner=op.owner), interrupted_at=tx.now)
+        end_submissions(tx, op.job, op.owner)
     return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
@@ -21,6 +22,7 @@ from swarm.wire import (
     RequestOptions,
     encode,
 )
+from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
 
 __all__ = ["chunks", "new_job_fields"]
 
@@ -56,6 +58,12 @@ def common_fields(*, request: RequestOptions | None, trusted_only: bool) -> dict
 
 def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:
     """Split tasks into chunks that respect a submission's count and size limits."""
+    for chunk, _ in split_tasks(tasks):
+        yield chunk
+
+
+def split_tasks(tasks: Iterable[NewTask]) -> Iterator[tuple[list[msgspec.Raw], bool]]:
+    """Yield each chunk, and whether another one follows."""
     chunk: list[msgspec.Raw] = []
     chunk_bytes = ENVELOPE_BYTES
     for task in tasks:
@@ -65,9 +73,17 @@ def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:
             subject = get_naming(task.urls, task.meta, task.kind).name_new_task(task)
             raise MalformedInput(f"{subject} is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
         if len(chunk) == MAX_TASKS_PER_SUBMISSION or chunk_bytes + len(encoded) + 1 > MAX_SUBMISSION_BYTES:
-            yield chunk
+            yield chunk, True
             chunk, chunk_bytes = [], ENVELOPE_BYTES
         chunk.append(msgspec.Raw(encoded))
         chunk_bytes += len(encoded) + 1
     if chunk:
-        yield chunk
+        yield chunk, False
+
+
+def build_headers(token: str, number: int, body: bytes, *, has_more: bool) -> dict[str, str]:
+    """Return the headers of a submission's request, which make retries safe and tell whether it is the last."""
+    headers = {"Idempotency-Key": hashlib.sha256(b"%s/%d/%s" % (token.encode(), number, body)).hexdigest()}
+    if has_more or number > 0:
+        headers[CONTINUES_HEADER if has_more else ENDS_HEADER] = hashlib.sha256(token.encode()).hexdigest()
+    return headers

@@ -21,6 +21,9 @@ MAX_CONTENTS_PER_CALL: Final = 1_000
 RECOVERED_HEADER: Final = "Swarm-Recovered"
 #: In a cluster, a digest of the root URLs that the signed settings list.
 ROOTS_HEADER: Final = "Swarm-Roots"
+#: The headers of a submission in batches. Earlier roots ignore them, whereas they would reject a field.
+CONTINUES_HEADER: Final = "Swarm-Submission-Continues"
+ENDS_HEADER: Final = "Swarm-Submission-Ends"
 MAX_POLL_BYTES: Final = 4 * 1024 * 1024
 #: On a py-libp2p stream, a gossip message over 64 KiB gets interleaved with other messages.
 MAX_GOSSIP_BYTES: Final = 60_000

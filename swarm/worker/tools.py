@@ -176,7 +176,7 @@ def tools_for(
     def add_page_tools(grant: Grant, build: Callable[..., Tools]) -> Tools:
         learn(grant)
         if REQUEST_DIGEST_KEY in grant.task.spec:
-            detail = "a finished or imported job no longer has its headers, cookies and body; submit it again"
+            detail = "a finished or imported job no longer has its headers, cookies and body"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
         shared: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}

@@ -140,6 +140,7 @@ def test_jobs_give_the_same_rows_on_both_roots(scene: Scene, postgres_database: 
     assert not resumed["fetched"]
     assert "Incomplete" in resumed["verdict"][1]
     assert "imported job no longer has its headers" in resumed["verdict"][1]
+    assert "swarm rm" in resumed["verdict"][1]
     assert "swarm retry" not in resumed["verdict"][1]
 
 
@@ -194,6 +195,7 @@ def test_new_root_can_pay_from_the_same_account(scene: Scene, hardhat: Hardhat, 
         submitted = old.api.submit([noop(more={"reward_wei": str(REWARD)})])
         task = submitted["tasks"][0]["id"]
         until(lambda: old.api.task(task).get("on_chain"), "the funding")
+        old.api.call("POST", "/v1/admin/pause", {"why": "moving"}).ok()
         file = tmp_path / "queue.jsonl"
         file.write_text(run("swarm-root", "queue", "export", "--data", str(old.data)).stdout)
         old.api.call("POST", f"/v1/jobs/{submitted['job']}/cancel").ok()

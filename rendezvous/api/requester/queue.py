@@ -113,7 +113,7 @@ async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse:
     try:
         async with contextlib.aclosing(export_lines(server)) as lines:
             await _write_chunks(call.request, response, lines)
-    except BaseException as exc:
+    except BaseException as exc:  # a cancellation, as when the root stops, must also abort the transfer
         if not response.prepared:
             if isinstance(exc, IpfsUnreachable):
                 message = f"cannot read the store: {exc}; check the IPFS node or the bucket, and export again"

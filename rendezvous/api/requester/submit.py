@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
 
+import attrs
 import msgspec
 import orjson
 from uuid_utils import uuid7
@@ -24,7 +25,7 @@ from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.tasks.submit import encode_context
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
@@ -51,7 +52,7 @@ from swarm.wire import (
     SubmittedTask,
     encode,
 )
-from swarm.wire.base import EXPOSURE_WARNING
+from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER, EXPOSURE_WARNING
 from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S
 
 MAX_IDEMPOTENCY_KEY: Final = 128
@@ -61,6 +62,15 @@ IDEMPOTENCY_KEY: Final = Query(
     "printable ASCII characters.",
     max_characters=MAX_IDEMPOTENCY_KEY,
     format="visible-ascii",
+)
+BATCH_HEADERS: Final = (
+    attrs.evolve(
+        IDEMPOTENCY_KEY,
+        name=CONTINUES_HEADER,
+        help="An ID of your choice for a submission that continues in another request. Until it ends, an export of "
+        "the job counts as incomplete.",
+    ),
+    attrs.evolve(IDEMPOTENCY_KEY, name=ENDS_HEADER, help="The same ID, in the submission's last request."),
 )
 #: A default dedupe key outlives its task by one week, or longer if retries could take longer.
 DEDUPE_TTL_S: Final = 604_800.0
@@ -105,9 +115,8 @@ async def submit(
     sent = (call.body.request, *(task.request for task in call.body.tasks))
     has_login = any(options and options.login for options in sent)
     digest = hmac.digest(api_key.encode(), call.raw, "sha256") if has_login else hashlib.sha256(call.raw).digest()
-    result = await server.waker.submit(
-        msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
-    )
+    op = msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
+    result = await _submit_batch(server, call, op)
     if isinstance(result, Refusal):
         return result
     return Submitted(
@@ -119,11 +128,25 @@ async def submit(
     )
 
 
+async def _submit_batch(server: ApiServer, call: Call, op: Submit) -> SubmitResult | Refusal:
+    continues = _read_key(call, CONTINUES_HEADER)
+    if isinstance(continues, Refusal):
+        return continues
+    ends = _read_key(call, ENDS_HEADER)
+    if isinstance(ends, Refusal):
+        return ends
+    return await server.waker.submit(msgspec.structs.replace(op, continues=continues, ends=ends))
+
+
 def idempotency_key(call: Call) -> str | Refusal | None:
     """Validate and return the ``Idempotency-Key`` header, if present."""
-    key = call.request.headers.get("Idempotency-Key")
+    return _read_key(call, IDEMPOTENCY_KEY.name)
+
+
+def _read_key(call: Call, header: str) -> str | Refusal | None:
+    key = call.request.headers.get(header)
     if key is not None and not (0 < len(key) <= MAX_IDEMPOTENCY_KEY and key.isascii() and key.isprintable()):
-        return Refusal(RefusalCode.BAD_REQUEST, "Idempotency-Key must be 1 to 128 printable ASCII characters")
+        return Refusal(RefusalCode.BAD_REQUEST, f"{header} must be 1 to 128 printable ASCII characters")
     return key
 
 

@@ -101,6 +101,9 @@ class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
     max_running: int | None = None
     #: The root adds these tasks to finish a running job, so the owner's storage limit does not apply.
     is_follow_up: bool = False
+    #: The ID of a submission in batches: as ``continues`` if another batch follows, and as ``ends`` in the last one.
+    continues: str | None = None
+    ends: str | None = None
 
 
 class SubmitResult(Value, frozen=True, kw_only=True):

@@ -23,6 +23,7 @@ from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_body, encode_requirements
 from rendezvous.ledger.state.storage_limits import find_limit
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
@@ -211,7 +212,14 @@ def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusa
         responses[index] = (
             responses[first] if ops[first].body_digest == ops[index].body_digest else _idempotency_mismatch()
         )
+    _record_batches(tx, ops, responses)
     return [responses[index] for index in range(len(ops))]
+
+
+def _record_batches(tx: Transaction, ops: Sequence[Submit], responses: Mapping[int, SubmitResult | Refusal]) -> None:
+    for index, op in enumerate(ops):
+        if isinstance(response := responses[index], SubmitResult):
+            record_batch(tx, response.job, op)
 
 
 def _group_by_idempotency_key(ops: Sequence[Submit]) -> tuple[dict[int, Submit], dict[int, int]]:

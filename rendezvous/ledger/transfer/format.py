@@ -36,6 +36,14 @@ class Omission(enum.StrEnum):
     UNSUBMITTED = "unsubmitted"
     PROGRAM = "program"
     PREPAID = "prepaid"
+    PROGRESS = "progress"
+    LATE_RESULTS = "late_results"
+
+
+#: The omissions that a later export of the same job can avoid.
+TEMPORARY_OMISSIONS: Final = frozenset(
+    {Omission.UNSUBMITTED, Omission.PREPAID, Omission.PROGRESS, Omission.LATE_RESULTS}
+)
 
 
 _OMISSIONS: Final = {
@@ -45,14 +53,25 @@ _OMISSIONS: Final = {
     ),
     Omission.COOKIES: "the cookies that sites have set, so pages may differ",
     Omission.SCHEDULE: "its schedule, so no output is delivered (add the schedule again)",
-    Omission.UNSUBMITTED: "the tasks that its schedule has yet to submit",
+    Omission.UNSUBMITTED: "the tasks that were still being submitted (let the submission finish on the old root)",
     Omission.PROGRAM: "the program that adds its tasks and closes it (run it again)",
     Omission.PREPAID: "payments from before a restore, so those tasks would be paid again",
+    Omission.PROGRESS: (
+        "the tasks that the old root goes on to finish, so they would be paid twice "
+        "(use swarm-root pause there, and wait until no task is active)"
+    ),
+    Omission.LATE_RESULTS: (
+        "the results that offline workers may still deliver, so those calls would be paid twice "
+        "(let the old root run them first)"
+    ),
 }
 
 
 def describe_omissions(omitted: tuple[Omission, ...]) -> str:
-    return "the export lacks " + "; ".join(_OMISSIONS[omission] for omission in omitted)
+    text = "the export lacks " + "; ".join(_OMISSIONS[omission] for omission in omitted)
+    if TEMPORARY_OMISSIONS.intersection(omitted):
+        text += "; export it again, and remove any imported copy with swarm cancel and swarm rm first"
+    return text
 
 
 class Row(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, tag_field="table"):

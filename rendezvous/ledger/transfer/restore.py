@@ -8,7 +8,7 @@ and repeating the import continues it.
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -68,6 +68,8 @@ _START_REVISITS: Final = Sql("UPDATE crawls SET asked_to = 0 WHERE job = :job")
 _INSERT_BUDGET: Final = Sql("""
     INSERT INTO budgets (job, owner, budget_wei, spent_wei) VALUES (:job, :owner, :budget_wei, '0')
 """)
+_DELETE_BUDGET: Final = Sql("DELETE FROM budgets WHERE job = :job")
+_DELETE_JOB: Final = Sql("DELETE FROM jobs WHERE n = :job")
 _INSERT_REPAIRED: Final = Sql("""
     INSERT INTO repaired_results (original, job, result) VALUES (:original, :job, :result) ON CONFLICT DO NOTHING
 """)
@@ -124,19 +126,29 @@ class _StoredTask(Value, frozen=True):
 
 
 def restore_tasks(tx: Transaction, op: RestoreTasks) -> RestoredTasks | Refusal:
-    job = jobs_by_id(tx, [op.job]).get(op.job) or _create_job(tx, op)
+    existing = jobs_by_id(tx, [op.job]).get(op.job)
+    job = existing or _create_job(tx, op)
     if isinstance(job, Refusal):
         return job
     if job.owner != op.owner:
         return Refusal(RefusalCode.NOT_FOUND, f"job {op.job} belongs to another owner")
-    is_importing = _is_importing(tx, op.job, op.state)
+    is_importing = existing is None or _is_importing(tx, op.job, op.state)
     stored = _find_tasks(tx, [item.task.id for item in op.tasks])
     outcomes = {item.task.id: _check_task(item, stored.get(item.task.id), job, is_importing) for item in op.tasks}
-    if is_importing:
-        new = {item.task.id: item for item in op.tasks if outcomes[item.task.id] is True}
-        outcomes |= _add_tasks(tx, job, list(new.values()))
-        _insert_rows(tx, job.n, [row for row in op.rows if not isinstance(row, InputRow)])
-    return RestoredTasks(outcomes, is_importing)
+    if not is_importing:
+        return RestoredTasks(outcomes, is_importing=False)
+    new = {item.task.id: item for item in op.tasks if outcomes[item.task.id] is True}
+    accepted, refusals, holders = _select_tasks(tx, job, list(new.values()))
+    outcomes |= refusals
+    if existing is None:
+        if not accepted:  # the checks needed the job's settings, but an empty job would look done
+            tx.db.run(_DELETE_BUDGET, job=job.n)
+            tx.db.run(_DELETE_JOB, job=job.n)
+            return RestoredTasks(outcomes, is_importing=False)
+        _start_import(tx, job, op.state)
+    _add_tasks(tx, job, accepted, holders)
+    _insert_rows(tx, job.n, [row for row in op.rows if not isinstance(row, InputRow)])
+    return RestoredTasks(outcomes, is_importing=True)
 
 
 def _is_importing(tx: Transaction, job: JobId, state: JobState) -> bool:
@@ -164,13 +176,15 @@ def _create_job(tx: Transaction, op: RestoreTasks) -> Job | Refusal:
     if state.has_allowance or state.budget_wei is not None:
         payer = op.owner if state.has_allowance else None
         tx.db.write(_INSERT_BUDGET, [{"job": number, "owner": payer, "budget_wei": state.budget_wei}])
+    return jobs_by_id(tx, [op.job])[op.job]
+
+
+def _start_import(tx: Transaction, job: Job, state: JobState) -> None:
     if state.crawl is not None:  # until its unfinished tasks arrive, it would seem ready to revisit its baseline
-        _insert_rows(tx, number, [replace(state.crawl, asked_to=None)])
-    job = jobs_by_id(tx, [op.job])[op.job]
+        _insert_rows(tx, job.n, [replace(state.crawl, asked_to=None)])
     mark_reimported(tx, job.n, job.id)
     _warn(tx, job, _PARTIAL)
     _pause(tx, job, PauseRow(THE_IMPORT, _PARTIAL, state.changed_at))
-    return job
 
 
 def _check_baseline(tx: Transaction, op: RestoreTasks) -> Refusal | None:
@@ -197,21 +211,26 @@ def _check_task(item: ImportedTask, stored: _StoredTask | None, job: Job, is_imp
     return False
 
 
-def _add_tasks(tx: Transaction, job: Job, items: list[ImportedTask]) -> dict[TaskId, Refusal]:
-    """Insert the tasks that a submission would be allowed to add, and return the reasons for the others."""
+def _select_tasks(
+    tx: Transaction, job: Job, items: list[ImportedTask]
+) -> tuple[list[ImportedTask], dict[TaskId, Refusal], Container[str]]:
+    """Return the tasks that a submission could add, the reasons for the others, and the dedupe keys that are held."""
     holders = holders_of(tx, [str(item.task.kept_digest) for item in items])
     refusals = {}
     for item in items:
         if item.status not in TERMINAL and (holder := holders.get(str(item.task.kept_digest))):
             refusals[item.task.id] = Refusal(RefusalCode.WRONG_STATUS, f"task {holder[1]} has the same dedupe key")
     items = [item for item in items if item.task.id not in refusals]
+    if items and (refusal := _check_limits(tx, job, items)):
+        return [], refusals | {item.task.id: refusal for item in items}, holders
+    return items, refusals, holders
+
+
+def _add_tasks(tx: Transaction, job: Job, items: list[ImportedTask], holders: Container[str]) -> None:
     if not items:
-        return refusals
-    if refusal := _check_limits(tx, job, items):
-        return refusals | {item.task.id: refusal for item in items}
+        return
     tasks = [(item.task, item.status, item.state.progress.result_bytes) for item in items]
     _restore_progress(tx, job, dict(zip(insert_imported(tx, job, tasks, holders), items, strict=True)))
-    return refusals
 
 
 def _check_limits(tx: Transaction, job: Job, items: Sequence[ImportedTask]) -> Refusal | None:

@@ -13,7 +13,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 import orjson
 
 from rendezvous.ledger.db.reading import Reader, Select
+from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import export_task, unpack
+from rendezvous.ledger.space import THE_STORE
+from rendezvous.ledger.tasks.batches import AWAITS_BATCH
 from rendezvous.ledger.transfer.format import (
     BULK_ROWS,
     SIZE_QUERIES,
@@ -35,12 +38,12 @@ __all__: list[str] = []
 
 _RowT = TypeVar("_RowT", bound=Row)
 
-_UNFINISHED_JOBS: Final = """
+_UNFINISHED_JOBS: Final = f"""
     SELECT n, rules FROM jobs LEFT JOIN crawls ON crawls.job = n
-    WHERE n > :after AND (is_open = 1 OR asked_to IS NOT NULL OR EXISTS (
+    WHERE n > :after AND (is_open = 1 OR asked_to IS NOT NULL OR {AWAITS_BATCH} OR EXISTS (
         SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status IN ('pending', 'waiting', 'active')))
     ORDER BY n LIMIT :limit
-"""
+"""  # noqa: S608 -- constants
 _JOB_NUMBER: Final = "SELECT n FROM jobs WHERE id = :id"
 _LAST_CHANGE: Final = "SELECT coalesce(max(changed_at), 0) FROM job_counts WHERE job = :job"
 _TASKS: Final = """
@@ -67,16 +70,31 @@ _OMISSIONS: Final = {
     Omission.REQUEST: "SELECT 1 FROM job_requests WHERE job = :job LIMIT 1",
     Omission.COOKIES: "SELECT 1 FROM job_cookies WHERE job = :job AND digest = '' LIMIT 1",
     Omission.SCHEDULE: "SELECT 1 FROM schedule_runs WHERE job = :job LIMIT 1",
-    Omission.UNSUBMITTED: """
+    Omission.UNSUBMITTED: f"""
         SELECT 1 FROM schedules WHERE job = :job AND part IS NOT NULL
         UNION ALL SELECT 1 FROM deliveries WHERE job = :job AND is_truncated = 1
-    """,
+        UNION ALL SELECT 1 FROM jobs WHERE n = :job AND {AWAITS_BATCH}
+    """,  # noqa: S608 -- constants
     Omission.PROGRAM: "SELECT 1 FROM jobs WHERE n = :job AND is_open = 1",
     Omission.PREPAID: """
         SELECT 1 FROM recovered_payments AS paid WHERE job = (SELECT id FROM jobs WHERE n = :job) AND NOT EXISTS (
             SELECT 1 FROM tasks WHERE id = paid.task AND status IN ('completed', 'failed', 'cancelled')) LIMIT 1
     """,
+    # The job has rewards left to pay, and is running. Revisits inherit a reward, and the store ends its own pauses.
+    Omission.PROGRESS: f"""
+        SELECT 1 FROM tasks WHERE job = :job AND reward_wei != '0'
+            AND (status IN ('pending', 'waiting', 'active')
+                OR EXISTS (SELECT 1 FROM crawls WHERE job = :job AND asked_to IS NOT NULL))
+            AND (status = 'active' OR NOT EXISTS (
+                SELECT 1 FROM pauses WHERE resumed_to IS NULL AND who != '{THE_STORE}'
+                    AND (scope = 'swarm' OR scope = 'job' AND name = (SELECT id FROM jobs WHERE n = :job))))
+        LIMIT 1
+    """,  # noqa: S608 -- constants
 }
+_EXPIRED_PAID_LEASES: Final = """
+    SELECT DISTINCT demands.key FROM tasks JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
+    WHERE tasks.job = :job AND status = 'pending' AND lease_until IS NOT NULL AND reward_wei != '0'
+"""
 
 
 class ExportedTask(NamedTuple):
@@ -117,6 +135,8 @@ def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | No
     omitted = []
     if is_unfinished:
         omitted = [omission for omission, sql in _OMISSIONS.items() if list(select(sql, job=job))]
+        if _awaits_late_results(select, job):
+            omitted.append(Omission.LATE_RESULTS)
         if crawl and list(select(_JOB_NUMBER, id=crawl.since)):
             baseline = crawl.since
     return JobState(
@@ -132,6 +152,12 @@ def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | No
         baseline=baseline,
         omitted=tuple(omitted),
     )
+
+
+def _awaits_late_results(select: Select, job: int) -> bool:
+    """Check whether a worker can resume the expired lease of a paid call, which no pause prevents."""
+    rows = list(select(_EXPIRED_PAID_LEASES, job=job))
+    return any(decode_requirements(key).rules.survives_outages for (key,) in rows)
 
 
 def _read_budget(select: Select, job: int) -> tuple[str | None, bool]:

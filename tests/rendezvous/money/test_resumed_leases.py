@@ -2,9 +2,13 @@
 
 import pytest
 
+from rendezvous.ledger.models.admin_ops import Pause
+from rendezvous.ledger.transfer.format import Omission
+from rendezvous.ledger.transfer.snapshot import read_jobs
 from rendezvous.money.headroom import ALL_LIMITS, COLLATERAL, FUNDS, GAS, WALLET, decode_limits
 from rendezvous.money.ops import ClaimSender, Hold, Limit, LimitsSet, TaskCosts, WriteJournal
 from rendezvous.policy.leases import MAX_CALL_LEASE_S
+from rendezvous.policy.pauses import Scope
 from swarm.content.manifest import ContentRef
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire.tasks import MAX_CALL_RUN_S
@@ -77,3 +81,18 @@ def test_call_that_was_not_requeued_keeps_its_funds(world, settle):
     lease, _ = start_call(world, settle)
     world.now += MAX_CALL_LEASE_S
     assert complete(world, lease) is Status.COMPLETED
+
+
+@both_modes
+def test_export_names_a_call_whose_lease_can_be_resumed(world, settle):
+    lease, _ = start_call(world, settle)
+    world.apply(Pause(scope=Scope.SWARM, name="", who="olga", why="moving"))
+    world.advance(MAX_CALL_LEASE_S)
+    assert list_omissions(world) == {Omission.LATE_RESULTS}
+    leave(world, REWARD)
+    assert complete(world, lease) is Status.COMPLETED
+    assert not list_omissions(world)
+
+
+def list_omissions(world):
+    return {omission for task in read_jobs(world.reader, now=world.now) for omission in task.state.job.omitted}

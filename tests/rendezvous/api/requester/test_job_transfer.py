@@ -20,14 +20,17 @@ from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.jobs.deletion import FinishDeletion, PurgeJob
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import ArchiveTasks
+from rendezvous.ledger.space import PauseForSpace
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from swarm.cli.output import broken_text
+from swarm.client import Client
 from swarm.content.calls import CODE_KIND
 from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import IpfsUnreachable, MalformedInput, StoreFull, SwarmError
 from swarm.queue.messages import parse_lines, parse_message
-from swarm.wire import JobView
+from swarm.wire import MAX_TASKS_PER_SUBMISSION, JobView, NewTask
+from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
 from tests.rendezvous.api.requester.test_allowance_routes import REWARD, paid_api
 from tests.rendezvous.api_harness import ApiHarness, Caller
 
@@ -48,6 +51,17 @@ async def new(tmp_path: Path) -> AsyncIterator[ApiHarness]:
 
 async def export(api: ApiHarness) -> list[Line]:
     return [json.loads(line) for line in (await api.operator.get("/v1/queue/export")).body.splitlines()]
+
+
+async def list_lacking(api: ApiHarness, omission: str) -> set[str]:
+    return {line["job"] for line in await export(api) if omission in line["state"]["job"].get("omitted", ())}
+
+
+async def summarize(api: ApiHarness) -> ExportSummary:
+    summary = ExportSummary()
+    for line in await export(api):
+        summary.add(json.dumps(line).encode())
+    return summary
 
 
 async def load(api: ApiHarness, lines: list[Line]) -> Any:
@@ -88,9 +102,10 @@ async def test_paid_job_keeps_its_results_and_its_remaining_budget(
 
     async with paid_api(tmp_path / "new", ledger=database) as new:
         assert (await load(new, lines))["faults"][0]["code"] == "allowance_exceeded"  # although carol has no key here
-        assert broken_text(msgspec.convert(await read(new, job), JobView)) == "; incomplete import"
+        assert (await new.operator.get(f"/v1/jobs/{job}")).status == 404
         await new.server.ledger.call(SetAllowance(owner="carol", amount_wei=2 * REWARD))
-        assert await load(new, lines) == {"created": 4, "duplicates": 0, "refused": 0, "jobs": {job: ""}}
+        assert await load(new, lines) == {"created": 4, "duplicates": 0, "refused": 0, "jobs": {job: mock.ANY}}
+        await new.operator.post(f"/v1/jobs/{job}/resume")
         assert (await load(new, lines))["duplicates"] == 4
 
         before, after = await read(old, job), await read(new, job)
@@ -102,10 +117,12 @@ async def test_paid_job_keeps_its_results_and_its_remaining_budget(
         assert await work(new) == 2
 
 
-async def test_deleted_paid_job_can_be_replaced_by_a_later_export(old: ApiHarness, new: ApiHarness) -> None:
+async def test_running_paid_job_is_paused_until_a_later_export_replaces_it(old: ApiHarness, new: ApiHarness) -> None:
     job = await start(old.operator, REWARD, budget_wei=str(4 * REWARD))
-    await load(new, await export(old))
-    await work(old, 1)
+    assert "paid twice" in (await load(new, await export(old)))["jobs"][job]
+    assert await work(new) == 0
+    assert await work(old, 1) == 1
+    await old.operator.post("/v1/admin/pause", {"why": "moving"})
     later = await export(old)
     assert "swarm rm" in (await load(new, later))["faults"][0]["message"]
 
@@ -117,6 +134,59 @@ async def test_deleted_paid_job_can_be_replaced_by_a_later_export(old: ApiHarnes
 
     assert (await load(new, later))["created"] == 4
     assert (await read(new, job, "/cost"))["left_wei"] == "0"
+    assert (await work(old), await work(new)) == (0, 3)
+
+
+async def test_paid_job_is_safe_to_move_only_if_it_cannot_progress(tmp_path: Path, database: str) -> None:
+    async with paid_api(tmp_path, ledger=database) as old:
+        active = await start(old.operator, REWARD)
+        await (await old.worker("busy")).poll(want=1)
+        paused, full, running = [await start(old.operator, REWARD) for _ in range(3)]
+        await start(old.operator)
+        for job in (active, paused):
+            await old.operator.post(f"/v1/jobs/{job}/pause")
+        await old.server.ledger.call(PauseForSpace(job=full, why="the disk is full", awaited_bytes=2**60))
+
+        assert await list_lacking(old, "progress") == {active, full, running}
+        await old.operator.post("/v1/admin/pause", {"why": "moving"})
+        assert await list_lacking(old, "progress") == {active}
+
+
+async def test_job_is_incomplete_between_the_batches_of_the_client(old: ApiHarness, new: ApiHarness) -> None:
+    loop = asyncio.get_running_loop()
+    exports = []
+
+    def export_now(submitted: int) -> None:
+        exports.append(asyncio.run_coroutine_threadsafe(export(old), loop).result())
+
+    tasks = (NewTask(kind="noop", urls=(f"http://a.example/{n}",)) for n in range(MAX_TASKS_PER_SUBMISSION + 1))
+    with Client(old.url, old.operator.key) as client:
+        job = (await asyncio.to_thread(client.submit, tasks, on_progress=export_now)).job
+    early, whole = exports
+
+    assert not whole[0]["state"]["job"].get("omitted")
+    assert "still being submitted" in (await load(new, early))["jobs"][job]
+    assert await work(new) == 0
+    await new.operator.post(f"/v1/jobs/{job}/resume")
+    assert broken_text(msgspec.convert(await read(new, job), JobView)) == "; incomplete import"
+
+
+async def test_submission_lasts_until_its_own_last_batch_or_a_cancellation(tmp_path: Path, database: str) -> None:
+    async with paid_api(tmp_path, ledger=database) as old:
+        job = await start(old.operator)
+        body = {"job": job, "tasks": [{"kind": "noop", "urls": ["http://a.example/"]}]}
+        for headers in ({CONTINUES_HEADER: "a"}, {CONTINUES_HEADER: "a"}, {CONTINUES_HEADER: "b"}, {ENDS_HEADER: "b"}):
+            assert (await old.operator.post("/v1/tasks", body, **headers)).status == 200
+        assert (await old.operator.post("/v1/tasks", body, **{ENDS_HEADER: "a" * 129})).status == 400
+        dora = await old.requester("dora")
+        await dora.post("/v1/tasks", body, **{ENDS_HEADER: "a"})
+        await dora.post(f"/v1/jobs/{job}/cancel")
+        await work(old)
+
+        assert (await read(old, job))["done"]  # an abandoned submission must not keep followers waiting
+        assert await list_lacking(old, "unsubmitted") == {job}
+        await old.operator.post(f"/v1/jobs/{job}/cancel")
+        assert await export(old) == []
 
 
 async def test_large_archived_result_arrives_line_by_line(old: ApiHarness, new: ApiHarness) -> None:
@@ -176,9 +246,7 @@ async def test_pauses_and_settings_are_kept_and_omissions_are_named(old: ApiHarn
     await carol.post("/v1/schedules/daily/run")
     await start(carol, request={"cookies": {"session": "s3cret"}})
     await start(carol, job=(await carol.post("/v1/jobs", {})).data["id"])
-    lines, summary = await export(old), ExportSummary()
-    for line in lines:
-        summary.add(json.dumps(line).encode())
+    lines, summary = await export(old), await summarize(old)
 
     causes = (await load(new, lines))["jobs"]
 
@@ -200,11 +268,11 @@ async def test_code_and_inputs_need_the_rights_of_a_submission(old: ApiHarness, 
     await old.server.inputs.add(job, "operator", None, [(cid, data)])
     lines = await export(old)
 
+    assert (await load(new, lines))["faults"][0]["code"] == "forbidden"
+    await new.server.ledger.call(AllowCode(owner="operator", who="operator"))
     await new.server.ledger.call(SetStorageLimit(owner="operator", limit_bytes=5))
     assert (await load(new, lines))["faults"][0]["code"] == "storage_limit_exceeded"
     await new.server.ledger.call(SetStorageLimit(owner="operator", limit_bytes=None))
-    assert (await load(new, lines))["faults"][0]["code"] == "forbidden"
-    await new.server.ledger.call(AllowCode(owner="operator", who="operator"))
     assert (await load(new, lines))["jobs"] == {job: ""}
 
     assert await new.server.inputs.read_small(job, [cid], 100) == {cid: data}
@@ -247,11 +315,11 @@ async def test_repeated_import_stores_the_input_whose_write_failed(old: ApiHarne
 async def test_summary_names_the_paid_jobs_to_cancel(old: ApiHarness) -> None:
     await start(old.operator)
     paid = await start(old.operator, REWARD)
-    summary = ExportSummary()
-    for line in await export(old):
-        summary.add(json.dumps(line).encode())
+    _, advice, _ = (await summarize(old)).describe()
+    assert advice.startswith("1 job cannot be moved yet")
 
-    first, _, _, command = summary.describe()
+    await old.operator.post("/v1/admin/pause", {"why": "moving"})
+    first, _, _, command = (await summarize(old)).describe()
     assert (first, command) == ("Exported 2 jobs.", f"  swarm cancel {paid}")
 
 
