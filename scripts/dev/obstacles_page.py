@@ -23,5 +23,5 @@ def obstacles() -> Iterator[str]:
 def _tabulate(heading: str, records: list[Obstacle]) -> Iterator[str]:
     yield f"| {heading} | Remedy |\n|---|---|"
     for record in records:
-        cause = record.cause.partition("\n")[0].removesuffix(", such as:").removesuffix(" (…)").rstrip(":")
+        cause = record.headline.removeprefix("its pool uses ").removesuffix(" (…)")
         yield f"| {cause} | {' '.join(record.remedy.split())} |".replace("__", r"\_\_")

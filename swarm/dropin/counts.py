@@ -43,6 +43,8 @@ class Pools:
         waited_s: The time for which they have had unfinished calls while ``--with-local`` could have been used.
         unchecked: The functions that both lanes have had, but whose results have not been compared.
         differing: Those whose results on workers have turned out to differ.
+        applied: The number of each function's results from workers that the program has got.
+        staying: The reason for each function that workers no longer get.
     """
 
     count: int = 0
@@ -50,6 +52,8 @@ class Pools:
     waited_s: float = 0.0
     unchecked: set[str] = attrs.field(factory=set)
     differing: set[str] = attrs.field(factory=set)
+    applied: collections.Counter[str] = attrs.field(factory=collections.Counter)
+    staying: dict[str, str] = attrs.field(factory=dict)
 
 
 POOLS: Final = Pools()

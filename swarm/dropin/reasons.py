@@ -27,6 +27,7 @@ class Obstacle(NamedTuple):
         is_final: No worker will ever serve the function.
         is_repaired: Workers may try again at once.
         is_conflict: It counts only while the own lane runs calls too.
+        spoils_others: The function's other attempts cannot be relied on either.
     """
 
     kind: str | None
@@ -35,6 +36,7 @@ class Obstacle(NamedTuple):
     is_final: bool = False
     is_repaired: bool = False
     is_conflict: bool = False
+    spoils_others: bool = False
 
     def about(self, *details: object) -> Obstacle:
         """Return a copy whose placeholders are filled in."""
@@ -43,6 +45,11 @@ class Obstacle(NamedTuple):
     @property
     def clause(self) -> str:
         return f"its pool uses {self.cause}" if self.kind == USED else self.cause
+
+    @property
+    def headline(self) -> str:
+        """The clause without the details on its further lines."""
+        return self.clause.partition("\n")[0].removesuffix(", such as:").removesuffix(":")
 
     def explain(self, subject: str) -> str:
         """Return the notice for a subject such as "A call of f()"."""
@@ -150,7 +157,34 @@ TEMPORARY_RESULT: Final = Obstacle(
 )
 LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
 REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}")
-CHANGED_FILE: Final = Obstacle("files", "another call or the program has also changed:\n  {}", is_conflict=True)
+DIFFERENT_RESULT: Final = Obstacle(
+    "difference",
+    "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
+    "If a compiled library opens its files, share them with --read or --files.",
+    spoils_others=True,
+)
+REPEATED_HEADER: Final = Obstacle(
+    "conflict",
+    "several calls found a file empty, and each wrote its header:\n  {}",
+    "Write the header before you submit the calls.",
+    spoils_others=True,
+)
+REPEATED_CHANGE: Final = Obstacle(
+    "conflict",
+    "several calls made the same change to a file, without seeing each other's:\n  {}",
+    "Do not count, lock or claim work through files.",
+    spoils_others=True,
+)
+REPLACED_OPEN_FILE: Final = Obstacle(
+    "files", "a call replaces a file that the program has open:\n  {}", "Open it after the call has finished."
+)
+CHANGED_FILE: Final = Obstacle(
+    "conflict",
+    "another call or the program has also changed its file:\n  {}",
+    "Let each call write its own file.",
+    is_conflict=True,
+    spoils_others=True,
+)
 UPDATED_FILE: Final = Obstacle("files", "it updates a file that a call here may be updating:\n  {}", is_conflict=True)
 
 

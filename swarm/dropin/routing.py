@@ -9,10 +9,11 @@ from typing import Final
 from swarm.dropin import reasons
 from swarm.dropin.calls import Call
 from swarm.dropin.counts import POOLS
-from swarm.dropin.notices import NOTICES, add_caveat
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, add_caveat
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
+from swarm.formatting.counts import number_of
 
 __all__: list[str] = []
 
@@ -35,6 +36,7 @@ class Router:
         self.placement: Final = placement
         self.is_ordered: Final = is_ordered
         self.stopped: Final[set[str]] = set()
+        self._spoiled: Final[set[str]] = set()
         self._lock: Final = threading.RLock()
         self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
 
@@ -42,9 +44,14 @@ class Router:
         """Return whether workers may have a call."""
         if call.is_staying or not call.is_prepared:
             return False
-        if self.placement is Placement.BOTH and call.context.name in POOLS.differing:
-            return False
-        return call.context.name not in self.stopped
+        return self.admits_function(call.context.name)
+
+    def admits_function(self, function: str) -> bool:
+        return function not in self.stopped and not self.is_spoiled(function)
+
+    def is_spoiled(self, function: str) -> bool:
+        """Return whether every attempt of a function that can be repeated must be. A difference outlasts its pool."""
+        return function in self._spoiled or (self.placement.falls_back and function in POOLS.differing)
 
     def refuse(self, obstacle: Obstacle) -> None:
         """Stop the sending of globals with which workers could give other results. If calls cannot move, only warn."""
@@ -56,7 +63,9 @@ class Router:
         """Say why no later call can be sent, or raise the error if such calls may not run here."""
         if isinstance(error, ConfigurationError) and not self.placement.falls_back:
             raise error
-        NOTICES.add(reasons.describe_error(error).explain(subject))
+        obstacle = reasons.describe_error(error)
+        POOLS.staying[subject] = obstacle.headline
+        NOTICES.add(obstacle.explain(subject))
 
     def keep_secret(self, function: str, error: ConfigurationError) -> None:
         """Do the same for one call that has a secret. Other calls of its function may have none."""
@@ -68,6 +77,12 @@ class Router:
         """Say once why a call runs on this machine, and stop offering a function that keeps failing."""
         if obstacle.kind is None:
             return
+        if obstacle.spoils_others:
+            self._spoiled.add(function)
+            POOLS.staying[f"{function}()"] = obstacle.headline
+            notice = f"{obstacle.explain(f'{function}()')}\n{_describe_applied(POOLS.applied[function])}"
+            NOTICES.add(notice, key=f"{function} stays for {obstacle.kind}")
+            return
         with self._lock:
             if function in self.stopped:
                 return
@@ -76,8 +91,18 @@ class Router:
             is_last = obstacle.is_final or self.is_ordered or strikes >= MAX_STRIKES
             if is_last:
                 self.stopped.add(function)
+                POOLS.staying[f"{function}()"] = obstacle.headline
         if strikes == 1:
             subject = f"{function}()" if is_last else f"A call of {function}()"
             NOTICES.add(obstacle.explain(subject), key=f"{function} stays for {obstacle.kind}")
         elif is_last:
             NOTICES.add(f"All further calls of {function}() run on this machine.")
+
+
+def _describe_applied(count: int) -> str:
+    if not count:
+        return "No result from a worker has been used. Those calls run again here."
+    results = number_of(count, "result", grouped=True)
+    return (
+        f"The program already has {results} from workers, which may be wrong. The others run again here.\n{LOCAL_HINT}"
+    )

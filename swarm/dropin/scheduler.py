@@ -31,6 +31,8 @@ __all__: list[str] = []
 _GROUPS_PER_PROCESS: Final = 4
 #: The further groups that workers may have, if waiting would not make them larger.
 _MAX_EXTRA_GROUPS: Final = 1000
+#: Workers continue while their outcomes are held, but those take memory, and may all be repeated.
+_MAX_HELD_PER_PROCESS: Final = 16
 #: While lanes share calls, a process has a second group only if calls are shorter than this.
 _SHORT_CALL_S: Final = 0.25
 #: Until a group has finished, its age stands for its duration. If others have finished, that takes longer, because
@@ -340,6 +342,7 @@ class Scheduler:
                 return
             depth = 2 if call_s < _SHORT_CALL_S + 10 * workers.round_trip_s else 1
             limit = depth * (workers.size - workers.abandoned)
+            limit += min(len(workers.held), _MAX_HELD_PER_PROCESS * workers.size)
             if len(self._lanes[workers]) >= limit or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
                 return
             self._start(workers, self._take_offer(workers, first), endings)
@@ -362,7 +365,9 @@ class Scheduler:
         for group in list(reversed(groups)):
             own_s = self.estimate_call_s(group.name)
             worker_s = self._paces[workers, group.name].call_s or own_s
-            if is_idle:
+            if is_idle and group in workers.held:
+                is_due = True
+            elif is_idle:
                 count = len(group.calls)
                 is_due = not self._patience.may_wait(group, count * own_s, count * worker_s + workers.round_trip_s)
             else:

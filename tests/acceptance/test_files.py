@@ -200,7 +200,7 @@ pool.map(os.system, ["echo done >>data/equal"] * 2)
     files = read_files(caller)
     assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
     assert (caller.home / "data/private").stat().st_mode & 0o777 == 0o600
-    for text in ("results/lost", "replaced data/0/a/a, which the program has open", "the same change to data/equal"):
+    for text in ("results/lost", "the program has open:\n  data/0/a/a", "each other's:\n  data/equal"):
         assert text in done.stderr
 
 

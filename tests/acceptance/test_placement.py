@@ -233,37 +233,68 @@ if __name__ == "__main__":
 SAMPLES = {
     "value": ("return {'n': number, 'mode': os.getpgrp() == GROUP, 'noise': random.random()}", "the result['mode'] is"),
     "file": ("path.write_text(f'id\\n{os.getpgrp() == GROUP}')", ", line 2 is here: 'True' on a worker: 'False'"),
+    "output": ("os.getpgrp() == GROUP and path.write_text('id')", "on a worker: not written"),
     "harmless": ("path.exists() or path.touch() or (new := 1); return new, os.getpid(), HOST(), time.time()", None),
 }
 
 
 @pytest.mark.parametrize("sample", SAMPLES)
-def test_one_call_is_compared_with_a_worker(caller, sample):
+def test_results_of_workers_count_only_after_one_call_has_been_compared(caller, sample):
     statements, difference = SAMPLES[sample]
     source = f"""
 import itertools, random
 GROUP, HOST = os.getpgrp(), socket.gethostname
 def f(number):
     time.sleep(0.1)
-    print(number, flush=True)
-    print(number, file=open("results/log", "a"))
+    print(f"{{number}} {{HOST()}}\\n", end="", flush=True)
+    print(number, HOST(), file=open("results/log", "a"))
     path, new = pathlib.Path(f"results/{{number}}"), 0
     {statements}
 os.mkdir("results")
-unchecked = sys.modules["swarm.dropin.counts"].POOLS.unchecked
-was_offered = False
+pools = sys.modules["swarm.dropin.counts"].POOLS
 with multiprocessing.Pool(2) as pool:
     for start in itertools.count(step=40):
-        for _ in pool.imap(f, range(start, start + 40)):
-            was_offered |= bool(unchecked)
-        if was_offered and not unchecked:
+        list(pool.imap(f, range(start, start + 40)))
+        if pools.differing or (pools.applied and not pools.unchecked):
             break
 """
     output, messages = run(caller, source, "--with-local", "--files", "results")
-    numbers = sorted(output.split())
-    assert numbers == take_results(caller)["log"] == sorted(map(str, range(len(numbers))))
+    lines = sorted(output.splitlines())
+    assert lines == take_results(caller)["log"]
+    numbers, hosts = zip(*map(str.split, lines), strict=True)
+    assert sorted(map(int, numbers)) == list(range(len(numbers)))
     assert messages.count("gives different results on workers") == bool(difference), messages
-    assert difference is None or difference in messages
+    if difference is None:
+        assert set(hosts) == {HERE, "sandbox"}
+    else:
+        assert set(hosts) == {HERE}
+        assert difference in messages
+        assert "No result from a worker has been used." in messages
+
+
+def test_calls_that_coordinate_through_files_run_again_here(caller):
+    source = """
+def add_row(number):
+    time.sleep(0.05)
+    with open("results/rows", "a") as file:
+        file.write(f"{number}\\n" if file.tell() else f"header\\n{number}\\n")
+def claim(_):
+    time.sleep(0.05)
+    for item in range(8):
+        try:
+            open(f"results/{item}", "x").close()
+            return item
+        except FileExistsError:
+            pass
+os.mkdir("results")
+pool = multiprocessing.Pool(2)
+pool.map(add_row, range(12))
+print(sorted(item for item in pool.map(claim, range(12)) if item is not None))
+"""
+    output, messages = run(caller, source, "--files", "results")
+    assert take_results(caller)["rows"] == sorted(["header", *map(str, range(12))])
+    assert output == f"{list(range(8))}\n", messages
+    assert messages.count("The others run again here.") == 2, messages
 
 
 def test_calls_that_update_one_database_lose_no_update(caller):

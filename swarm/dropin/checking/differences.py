@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import operator
 import re
 import socket
 import time
@@ -11,6 +12,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.checking.outlines import Array, Binary, Container, Outline
+from swarm.formatting.terminal import escape_line
 
 __all__: list[str] = []
 
@@ -23,6 +25,7 @@ _AGREEMENT: Final = 1e-9
 _SIZE_SHARE: Final = 0.1
 _MIN_SIZE_BYTES: Final = 100
 _MAX_EXAMINED_ELEMENTS: Final = 100
+_SHOWN_CHARS: Final = 60
 _DAY_S: Final = 86_400
 _NUMBER: Final = re.compile(r"(-?\d+(?:\.\d+)?(?:[eE][-+]?\d{1,3})?)")
 _TIME_OF_DAY: Final = re.compile(r"(?<!\d)\d\d?:\d\d(:\d\d(\.\d+)?)?(?!\d)")
@@ -48,6 +51,16 @@ class Difference(NamedTuple):
     here: str
     there: str
     element: str = ""
+
+    def show(self) -> list[str]:
+        """Return the part's name, and the piece of each text at which they begin to differ."""
+        start = 0
+        if max(len(self.here), len(self.there)) > _SHOWN_CHARS:
+            equal = itertools.takewhile(bool, map(operator.eq, self.here, self.there))
+            start = max(0, sum(equal) - _SHOWN_CHARS // 2)
+        end = start + _SHOWN_CHARS
+        pieces = ["…" * (start > 0) + text[start:end] + "…" * (len(text) > end) for text in (self.here, self.there)]
+        return [escape_line(text) for text in (f"{self.path}{self.element}"[:200], *pieces)]
 
 
 class Comparison:

@@ -8,6 +8,7 @@ because that output may be where a file was moved.
 from __future__ import annotations
 
 import contextlib
+import enum
 import functools
 import hashlib
 import itertools
@@ -44,15 +45,15 @@ __all__: list[str] = []
 
 _WITH_CONTENT: Final = (Action.FILE, Action.APPEND)
 _START_BYTES: Final = 4096
-_HEADERS: Final = (
-    "{} may have repeated headers, because several calls found it empty.\nWrite its header before you submit them."
-)
-_REPEATED: Final = (
-    "Several calls made the same change to {}, without seeing each other's.\n"
-    "If they count, lock or claim work through that file, the result is wrong."
-)
-_OPEN: Final = "A call replaced {}, which the program has open.\nOpen it again, or you will use the old version."
-_ACCESS: Final = "A call replaced {}, whose group or ACL could not be kept.\nCheck who can read it."
+
+
+class Doubt(enum.Enum):
+    """A sign that changes which can be applied would not give the files of a standard pool."""
+
+    HEADER = enum.auto()
+    REPETITION = enum.auto()
+    OPEN_FILE = enum.auto()
+    ACCESS = enum.auto()
 
 
 class Written(NamedTuple):
@@ -82,7 +83,7 @@ class Changes:
         refused: The reason for each path that a worker may not change.
         not_deleted: The files that stay, because an output does not arrive.
         replaced: The files whose replaced or deleted versions no call had written.
-        doubts: A path for each warning that applies.
+        doubts: A path for each doubt. ``find_conflict`` finds all but ``ACCESS``.
 
     Raises:
         MalformedInput: No honest worker returns these changes.
@@ -100,7 +101,7 @@ class Changes:
         self.refused: Final[dict[str, str]] = {}
         self.not_deleted: Final[list[str]] = []
         self.replaced: Final[list[str]] = []
-        self.doubts: Final[dict[str, str]] = {}
+        self.doubts: Final[dict[Doubt, str]] = {}
         self._layout: Final = layout
         self._kept: Final = kept
         self._written: Final = written
@@ -140,6 +141,7 @@ class Changes:
                 self._digest_present(change.entry.path)  # a file that appears later must not pass for the checked one
             if self._has_conflict(change):
                 return change.entry.path
+            self._note_doubts(change)
         return None
 
     def check(self) -> None:
@@ -323,29 +325,38 @@ class Changes:
             self._note_repetition(entry, is_harmless=following != digest_pieces(change.read()))
         return size_bytes >= end and digest_tail(entry.path, end) == entry.old_digest
 
+    def _note_doubts(self, change: Stored) -> None:
+        entry = change.entry
+        present = self._find_present(entry)
+        if present is None or entry.action not in _WITH_CONTENT:
+            return
+        status = os.stat(entry.path)
+        is_replaced = entry.action is Action.FILE or status.st_nlink > 1
+        if is_replaced and status[1:3] in self._open_files:
+            self.doubts[Doubt.OPEN_FILE] = entry.path
+        if entry.action is Action.APPEND and not entry.old_size_bytes:
+            header, _, rows = next(change.read(), b"").partition(b"\n")
+            if header and rows and _read_start(present).startswith(header + b"\n"):
+                self.doubts[Doubt.HEADER] = entry.path
+
     def _note_repetition(self, entry: Entry, *, is_harmless: bool) -> None:
         if not is_harmless:
-            self.doubts[_REPEATED] = entry.path
+            self.doubts[Doubt.REPETITION] = entry.path
 
     def _stage(self, change: Stored, cleanup: contextlib.ExitStack) -> _Staged:
         path = change.entry.path
         present = self._find_present(change.entry)
         content = change.read()
         if present is not None and change.entry.action is Action.APPEND:
-            header, _, rows = next(change.read(), b"").partition(b"\n")
-            if not change.entry.old_size_bytes and header and rows and _read_start(present).startswith(header + b"\n"):
-                self.doubts[_HEADERS] = path
             if os.stat(path).st_nlink == 1:  # another name may be outside the shared paths
                 return _Staged(stage(path, content, cleanup, is_private=True), path, None)
             self._digest_present(path)
             content = itertools.chain(present.read(), content)
-        if present is not None and os.stat(path)[1:3] in self._open_files:
-            self.doubts[_OPEN] = path
         original = path if present is not None else self._find_source(change)
         digest = hashlib.sha256()
         staged = stage(path, _add_to_digest(content, digest.update), cleanup, is_private=original is not None)
         if not set_attributes(staged, change.entry, original):
-            self.doubts[_ACCESS] = path
+            self.doubts[Doubt.ACCESS] = path
         return _Staged(staged, path, digest.digest(), is_new=present is None)
 
     def _find_source(self, change: Stored) -> str | None:
@@ -361,17 +372,21 @@ class Changes:
 
     @functools.cached_property
     def _open_files(self) -> set[tuple[float, ...]]:
-        """The inodes and devices of the files that this program has open."""
-        files: set[tuple[float, ...]] = set()
-        for name in os.listdir("/dev/fd"):
-            with contextlib.suppress(OSError):
-                files.add(os.fstat(int(name))[1:3])
-        return files
+        return list_open_files()
 
     def _set_aside(self, changes: Sequence[Stored]) -> None:
         for change in changes:
             if change.entry.action in _WITH_CONTENT:
                 self._kept.set_aside(change.entry.path, change.read())
+
+
+def list_open_files() -> set[tuple[float, ...]]:
+    """Return the inodes and devices of the files that this program has open."""
+    files: set[tuple[float, ...]] = set()
+    for name in os.listdir("/dev/fd"):
+        with contextlib.suppress(OSError):
+            files.add(os.fstat(int(name))[1:3])
+    return files
 
 
 def check_count(changes: Iterable[Stored]) -> None:

@@ -116,7 +116,7 @@ class Task(NamedTuple):
 
 
 #: The values of the calls that ran, their time, and whether this process has appended to a file.
-Reply = tuple[list[Any], float, bool]
+Reply = tuple[list[Any], float, bool, list[bytes]]
 
 
 class Setup(NamedTuple):
@@ -246,12 +246,12 @@ def _answer(message: bytes, pickle_values: Callable[[Any], bytes]) -> bytes:
     """Return a task's number, followed by the pickle of its reply or of its exception."""
     try:
         task = Task(*pickle.loads(memoryview(message)[NUMBER_BYTES:]))  # noqa: S301 -- the program has sent it
-        (values, took_s, has_appended), data = _run(task, pickle_values)
+        (values, *details), data = _run(task, pickle_values)
         if data is None and _PLAIN.issuperset(map(type, values)):
-            answer = pickle.dumps((values, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
+            answer = pickle.dumps((values, *details), pickle.HIGHEST_PROTOCOL)
         else:
             pickled = _Pickle(data or pickle_values(values))
-            answer = pickle.dumps((pickled, took_s, has_appended), pickle.HIGHEST_PROTOCOL)
+            answer = pickle.dumps((pickled, *details), pickle.HIGHEST_PROTOCOL)
     except BaseException as exc:  # noqa: BLE001 -- as in ProcessPoolExecutor
         try:
             answer = pickle_values(_add_traceback(exc))
@@ -275,6 +275,7 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
     calls = pickle.loads(task.calls) if isinstance(task.calls, bytes) else task.calls  # noqa: S301 -- as above
     started_at = time.monotonic()
     data = None
+    written: list[bytes] = []
     if task.key is None and isinstance(calls, Chunk):
         values = _call(witness, UNRECORDED, calls.run)
         took_s = time.monotonic() - started_at
@@ -288,7 +289,8 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
             took_s = time.monotonic() - started_at
             if witness is not None and task.key is not None:
                 data = _end_task(witness, values, took_s, pickle_values)
-    return (values, took_s, witness is not None and witness.files.has_appended), data
+                written = witness.written
+    return (values, took_s, witness is not None and witness.files.has_appended, written), data
 
 
 def _call(witness: Witness | None, index: int, function: Callable[[], Any], arguments: Sequence[object] = ()) -> Any:

@@ -40,10 +40,12 @@ class Witness:
 
     Attributes:
         budget: Once it is spent, only appends are noted, and no further task can be reused.
+        written: The files that the last task has written.
     """
 
     def __init__(self, journal: bytes, started_ns: int, is_resumed: bool = False, *, is_remote: bool = False) -> None:
         self.budget: Final = Budget(math.inf if is_resumed else _FREE_S)
+        self.written: list[bytes] = []
         self._is_remote: Final = is_remote
         self._journal: Final = _JournalWriter(journal)
         self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append)
@@ -77,6 +79,7 @@ class Witness:
             return
         self._task = None
         written = self.files.end_task()
+        self.written = list(written)
         read = self.files.observations
         is_complete = not self.budget.is_spent and self._output_bytes <= _MAX_OUTPUT_BYTES
         output = self._output if is_complete else None

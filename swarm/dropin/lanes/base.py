@@ -58,6 +58,7 @@ class Outcome:
         took_s: The time that they took, if it is known.
         has_failed: The group has ended with an error, which may make other calls needless.
         work: The tally to which its calls are added.
+        written: The files that the own lane has seen its calls write.
     """
 
     finished: Mapping[int, Reader] = attrs.field(factory=dict)
@@ -67,6 +68,7 @@ class Outcome:
     took_s: float | None = None
     has_failed: bool = False
     work: Work | None = None
+    written: Collection[bytes] = ()
 
 
 #: Gets a group's outcome, or the exception with which all of its calls end.
@@ -95,6 +97,11 @@ class Lane(abc.ABC):
     def abandoned(self) -> int:
         """The number of groups that have been taken back, but still occupy a process."""
         return 0
+
+    @property
+    def held(self) -> Collection[Group]:
+        """The groups that have finished, but whose outcomes wait for a comparison with the own lane."""
+        return ()
 
     def accepts(self, call: Call) -> bool:
         """Return whether a call may run here. The own lane accepts all."""

@@ -10,7 +10,7 @@ import queue
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Any, Final
 
@@ -86,10 +86,12 @@ class HelperLane(Lane):
         self._offers: Final[dict[Group, _Offer]] = {}
         #: The groups to send. Any other item only wakes the thread.
         self._unsent: Final[queue.SimpleQueue[Group | None]] = queue.SimpleQueue()
+        self._wake: Final = functools.partial(self._unsent.put, None)
         self._thread: threading.Thread | None = None
         self._connected: Final[Future[Sender]] = Future()
         self._sender: Sender | None = None
-        self._sampler: Sampler | None = None
+        self._sampler: Final[Sampler] = load("swarm.dropin.sending.sampler").Sampler(pool, self._wake)
+        self._held: Final[dict[Group, Outcome]] = {}
         self._is_ready = False
         self._closed: Final = threading.Event()
         #: The last chunk that was submitted before the shared files were listed.
@@ -111,6 +113,10 @@ class HelperLane(Lane):
     def abandoned(self) -> int:
         return 0 if self._sender is None else self._sender.lane.abandoned
 
+    @property
+    def held(self) -> Collection[Group]:
+        return self._held
+
     def accepts(self, call: Call) -> bool:
         return self._pool.router.admits(call) if self._sender is None else self._sender.lane.accepts(call)
 
@@ -131,16 +137,24 @@ class HelperLane(Lane):
         self._unsent.put(group)
 
     def watch(self, group: Group, finish: Finish) -> Finish:
-        if self._sender is None or self._sampler is None:
-            return finish
-        return self._sampler.watch(group, self._sender.lane.watch(group, finish))
+        if self._sender is not None:
+            finish = self._sender.lane.watch(group, finish)
+        return self._sampler.watch(group, finish)
 
     def cancel(self, group: Group) -> None:
         offer = self._offers.get(group)
-        if offer is not None and self.take_back(group):
+        if offer is not None and self._withdraw(group):
             offer.finish(Outcome())
 
     def take_back(self, group: Group) -> bool:
+        outcome = self._held.get(group)
+        if outcome is None or not self._sampler.is_only_call(group):
+            return self._withdraw(group)
+        # No comparison is possible. The outcome must not be delivered while this thread has the scheduler's lock.
+        threading.Thread(target=self._deliver, args=(group, outcome), name="pool_results", daemon=True).start()
+        return False
+
+    def _withdraw(self, group: Group) -> bool:
         with self._lock:
             offer = self._offers.get(group)
             if offer is None:  # its outcome is on the way to the scheduler
@@ -148,6 +162,7 @@ class HelperLane(Lane):
             if not offer.can_take_back and not self._is_lost(group, offer):
                 return False
             del self._offers[group]
+            self._held.pop(group, None)
             if offer.sent is not None and self._sender is not None:
                 lane = self._sender.lane
                 (lane.abandon if offer.is_isolated else lane.take_back)(offer.sent)
@@ -155,11 +170,12 @@ class HelperLane(Lane):
 
     def release(self) -> None:
         """Let go of the program's globals, as soon as the thread is not using them."""
-        self._unsent.put(None)
+        self._wake()
 
     def poll(self, finished: int, submitted: int) -> None:
         if self._sender is not None and self._is_ready:
             self._sender.lane.poll(finished, submitted)
+            self._wake()  # another pool may have finished a comparison
 
     def use_idle(self) -> None:
         if self._sender is not None and self._is_ready:
@@ -167,7 +183,7 @@ class HelperLane(Lane):
 
     def close(self) -> None:
         self._closed.set()
-        self._unsent.put(None)
+        self._wake()
         if self._sender is not None:
             self._sender.lane.close()
 
@@ -205,13 +221,16 @@ class HelperLane(Lane):
         try:
             sender = self._open()
             self._connected.set_result(sender)
-            self._sampler = load("swarm.dropin.sending.sampler").Sampler(sender)
             _threads.add(threading.current_thread())
             sender.count_processes()
             self._is_ready = True
             while not self._closed.is_set():
                 if (group := self._unsent.get()) is not None:
                     self._send(sender, group)
+                self._sampler.start_samples(sender)
+                for held, outcome in self._held.copy().items():
+                    if not self._sampler.is_pending(held.name):
+                        self._deliver(held, outcome)
                 if sender.program.is_released:
                     sender.release()
         except BaseException as exc:  # noqa: BLE001 -- the own lane runs all calls instead
@@ -266,9 +285,9 @@ class HelperLane(Lane):
             self._pool.router.keep_pool(f"{group.name}()", exc)
             raise _Explained from exc
         sender.share([first.context.function, *(part for call in group.calls for part in call.parts)])
+        self._sampler.note_offer(group, shipment, self._listed_chunk if first.map_key is None else math.inf)
+        self._sampler.start_samples(sender)  # it goes first, because the group's outcome has to wait for it
         self._start(sender, group, shipment)
-        assert self._sampler is not None  # noqa: S101 -- the job is open
-        self._sampler.consider(first, shipment, self._listed_chunk if first.map_key is None else math.inf)
 
     def _start(self, sender: Sender, group: Group, shipment: Shipment) -> None:
         is_isolated = sender.are_workers_isolated
@@ -289,11 +308,26 @@ class HelperLane(Lane):
             group.start()
 
     def _finish(self, group: Group, outcome: Outcome | BaseException) -> None:
+        """Deliver an outcome, unless it has values that a comparison may yet prove wrong, and can be repeated."""
+        with self._lock:
+            may_hold = (
+                group in self._offers and self._offers[group].is_isolated and self._sampler.is_pending(group.name)
+            )
+            if may_hold and isinstance(outcome, Outcome) and outcome.finished and not outcome.has_failed:
+                self._held[group] = outcome
+                self._wake()  # the comparison may have ended meanwhile
+                return
+        self._deliver(group, outcome)
+
+    def _deliver(self, group: Group, outcome: Outcome | BaseException) -> None:
         with self._lock:
             offer = self._offers.pop(group, None)
+            self._held.pop(group, None)
         if offer is None:
             return
-        if isinstance(outcome, Outcome):
+        if offer.is_isolated and self._pool.router.is_spoiled(group.name):
+            offer.finish(Outcome(staying=range(len(group.calls))))
+        elif isinstance(outcome, Outcome):
             readers = {
                 index: functools.partial(self._claim, group.calls[index], read)
                 for index, read in outcome.finished.items()

@@ -368,7 +368,6 @@ class JobLane(Lane):
         used = attempts.tasks[0].route
         assert isinstance(used, PickledRoute)  # noqa: S101
         outcomes = Outcomes(used, result, self._swarm.stream)
-        self._recorder.record_delivered(key, calls[0].position, outcomes.environment)
         self._measure(attempts.group, outcomes.took_s)
         indexes = range(len(calls))
         suspects: set[int] = set()
@@ -381,10 +380,17 @@ class JobLane(Lane):
         elif len(calls) > 1 and self._may_split(result):
             NOTICES.add(f"A group of calls of {used.name}() failed as a whole, so each of them runs again by itself.")
             suspects.update(indexes)
+
+        @functools.cache
+        def record_delivery() -> None:
+            self._recorder.record_delivered(key, calls[0].position, outcomes.environment)
+
+        def read(index: int) -> tuple[bool, Any]:
+            record_delivery()  # not sooner, or --resume would reuse an outcome that was only held
+            return self.build_reader(calls[index], outcomes, index)()
+
         return Outcome(
-            finished={
-                index: self.build_reader(calls[index], outcomes, index) for index in indexes if index not in suspects
-            },
+            finished={index: functools.partial(read, index) for index in indexes if index not in suspects},
             suspects=suspects,
             count=min(outcomes.count, len(calls)),
             took_s=outcomes.took_s,

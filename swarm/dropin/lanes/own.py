@@ -198,12 +198,12 @@ class OwnLane(Lane):
         if isinstance(reply, BaseException):
             finish(reply)
             return
-        values, took_s, has_appended = reply
+        values, took_s, has_appended, written = reply
         self.has_appended |= has_appended
         self._recorder.note_result()
         entries = values if group.calls[0].is_prepared else [values]
         finished = {index: functools.partial(tuple, (True, entry)) for index, entry in enumerate(entries)}
-        finish(Outcome(finished=finished, count=len(values), took_s=took_s, work=OWN_WORK))
+        finish(Outcome(finished=finished, count=len(values), took_s=took_s, work=OWN_WORK, written=written))
 
 
 def _call_when_done(future: Future[Any], callback: Callable[[Future[Any]], None]) -> None:

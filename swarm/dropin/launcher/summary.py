@@ -22,6 +22,7 @@ _SPLIT_ADVICE: Final = (
 #: ``--with-local`` is suggested if it would have saved this much time, and this share of the program's.
 _MIN_SAVING_S: Final = 1.0
 _MIN_SAVED_SHARE: Final = 0.15
+_MAX_CAUSES: Final = 3
 
 
 class JobTotals(NamedTuple):
@@ -62,6 +63,8 @@ def describe_run(
             summary += f"\nResults of {list_names(names)} were not compared between machines."
     else:
         summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
+    for subject, cause in list(pools.staying.items())[:_MAX_CAUSES]:
+        summary += f"\n{subject} stayed here, because {cause}."
     # A resumed run makes only the calls that remain, and python would not use this machine any better.
     if is_resumed or totals.is_local or not sent.calls:
         return summary

@@ -208,12 +208,16 @@ def _find_in_setup(result: Result, error: BaseException) -> Obstacle | None:
     return None
 
 
+def is_unreturnable(error: BaseException) -> bool:
+    """Return whether an exception says that a call has succeeded, but that its value cannot be returned safely."""
+    if isinstance(error, TaskError) and error.type_name is None:
+        return error.reason in (UNREADABLE, Reason.EXECUTOR_ERROR)
+    return isinstance(error, UnsupportedValue)
+
+
 def _find_in_error(error: BaseException) -> Obstacle | None:
     """Return a gap that an exception shows. The worker does not observe C libraries, and one of 0.4.0 no sockets."""
-    is_result = isinstance(error, UnsupportedValue)
-    if isinstance(error, TaskError) and error.type_name is None:
-        is_result = error.reason in (UNREADABLE, Reason.EXECUTOR_ERROR)
-    if is_result:
+    if is_unreturnable(error):
         return reasons.UNSAFE_RESULT.about(_describe(error))
     if isinstance(error, ConfigurationError):  # the worker could not rebuild a global
         return reasons.WORKER_ERROR.about(_describe(error))._replace(kind="global", remedy=error.hint or "")

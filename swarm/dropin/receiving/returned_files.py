@@ -24,7 +24,7 @@ from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin import reasons
-from swarm.dropin.files.changes import Changes, Written, check_count
+from swarm.dropin.files.changes import Changes, Doubt, Written, check_count
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.returned_paths import READ_ONLY
 from swarm.dropin.files.rules import is_misspelled
@@ -55,6 +55,11 @@ _MAX_NAMES_BYTES: Final = 10_000_000
 _REMEDIES: Final = {
     HIDDEN: "To share a hidden directory, name it with another --files.",
     READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
+}
+_DOUBTS: Final = {
+    Doubt.HEADER: reasons.REPEATED_HEADER,
+    Doubt.REPETITION: reasons.REPEATED_CHANGE,
+    Doubt.OPEN_FILE: reasons.REPLACED_OPEN_FILE,
 }
 
 
@@ -105,22 +110,13 @@ class Returned:
             return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
             with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
-                changes = Changes(stored, self._layout, _program.kept, _program.written)
-                if path := changes.find_refused():
-                    reason = changes.refused[path]
-                    obstacle = reasons.REFUSED_FILE.about(escape_line(show_path(Path(path))), reason)
-                    return obstacle._replace(remedy=_REMEDIES.get(reason, ""))
-                if path := changes.find_conflict():
-                    if is_misspelled(path):
-                        return reasons.describe_difference(Kind.SPELLING, show_path(Path(path)))._replace(kind="files")
-                    return reasons.CHANGED_FILE.about(escape_line(show_path(Path(path))))
-                if path := changes.find_updated():  # a lock on that file would not have bound the worker
-                    return reasons.UPDATED_FILE.about(escape_line(show_path(Path(path))))
+                if obstacle := _find_obstacle(Changes(stored, self._layout, _program.kept, _program.written)):
+                    return obstacle
         return None
 
     def list_files(self, index: int) -> list[Stored]:
-        """Return the shared files that a call has written as a whole."""
-        changes = (change for change in self._changes.get(index + 1, ()) if change.entry.action is Action.FILE)
+        """Return the shared files that a call has written or appended to."""
+        changes = (one for one in self._changes.get(index + 1, ()) if one.entry.action in (Action.FILE, Action.APPEND))
         return [change for change in changes if find_root(change.entry.path, self._layout.shared)]
 
     def apply(self, index: int, function: str, author: Author) -> None:
@@ -178,13 +174,43 @@ class Returned:
                 NOTICES.add(_REMEDIES[reason])
             summary.add(Section.NOT_DELETED, dict.fromkeys(changes.not_deleted))
             summary.add_replaced(changes.replaced)
-        for warning, path in changes.doubts.items():
-            NOTICES.add(warning.format(escape_line(show_path(Path(path)))), key=warning + os.path.dirname(path))
+        for doubt, path in changes.doubts.items():
+            _warn(doubt, path)
 
     def _has_unshared(self, stored: Sequence[Stored]) -> bool:
         if (has_unshared := stored[0].entry.has_unshared) is not None:
             return has_unshared
         return self._layout.shared in _program.too_narrow
+
+
+def _find_obstacle(changes: Changes) -> Obstacle | None:
+    if path := changes.find_refused():
+        reason = changes.refused[path]
+        return reasons.REFUSED_FILE.about(_show(path), reason)._replace(remedy=_REMEDIES.get(reason, ""))
+    if path := changes.find_conflict():
+        if is_misspelled(path):
+            return reasons.describe_difference(Kind.SPELLING, show_path(Path(path)))
+        return reasons.CHANGED_FILE.about(_show(path))
+    for doubt, obstacle in _DOUBTS.items():
+        if doubt in changes.doubts:
+            return obstacle.about(_show(changes.doubts[doubt]))
+    if path := changes.find_updated():  # a lock on that file would not have bound the worker
+        return reasons.UPDATED_FILE.about(_show(path))
+    return None
+
+
+def _warn(doubt: Doubt, path: str) -> None:
+    """Name a doubt about changes that have been applied, because their call could not run again."""
+    if doubt is Doubt.ACCESS:
+        warning = f"A call replaced {_show(path)}, whose group or ACL could not be kept.\nCheck who can read it."
+    else:
+        obstacle = _DOUBTS[doubt].about(_show(path))
+        warning = f"Results may differ: {obstacle.cause}\n{obstacle.remedy}"
+    NOTICES.add(warning, key=f"{doubt} {os.path.dirname(path)}")
+
+
+def _show(path: str) -> str:
+    return escape_line(show_path(Path(path)))
 
 
 def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:

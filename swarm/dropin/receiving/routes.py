@@ -17,6 +17,7 @@ from swarm.content.dropin_format import ERROR
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
+from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
 from swarm.dropin.notices import NOTICES
@@ -147,6 +148,7 @@ class Outcomes:
             if not (self._route.may_pickle and self.has_value(index)):
                 outcome = self.peek(index)
             self._check(gaps, index, outcome, author.call)
+        POOLS.applied[self._route.name] += 1
         failure = None
         if self._files is not None:
             try:
@@ -173,6 +175,8 @@ class Outcomes:
         return read_environment(self.result) or EnvironmentReport(OWN_PYTHON)
 
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
+        if gaps.router.is_spoiled(self._route.name) and gaps.is_isolated(self.result):
+            raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:
             gap = gaps.judge_error(self._route.name, call, self.result, outcome[1])

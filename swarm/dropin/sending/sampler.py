@@ -1,48 +1,38 @@
-"""The choice of a call of the own lane that workers run too, only so that the results can be compared."""
+"""The choice of the own lane's calls that workers run too, only so that the results can be compared.
+
+Every pool that shares its calls loads this module, so the comparison itself is in ``samples``.
+"""
 
 from __future__ import annotations
 
 import collections
-import contextlib
-import itertools
-import multiprocessing.process
-import operator
-import os
-import stat
 import threading
 import time
-from collections.abc import Callable, Iterable
-from concurrent.futures import BrokenExecutor, CancelledError, Future
-from pathlib import Path
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from concurrent.futures import CancelledError
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import attrs
-import msgspec
 
-from swarm.content.file_archive import Stored
+from swarm.dropin import reasons
 from swarm.dropin.calls import Call
-from swarm.dropin.checking.differences import Comparison, Difference, Run
-from swarm.dropin.checking.outlines import MAX_TEXT_BYTES, Container, Outline, outline_data, outline_value
 from swarm.dropin.counts import POOLS
-from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Finish, Group, Outcome
-from swarm.dropin.notices import NOTICES
-from swarm.dropin.receiving.routes import Outcomes, SentPickledRoute
-from swarm.dropin.sending.sender import Sender
-from swarm.errors import SwarmError
-from swarm.formatting.paths import show_path
-from swarm.formatting.terminal import escape_line
+from swarm.dropin.loading import load
+from swarm.dropin.pool import PoolSettings
+from swarm.errors import SwarmError, UnsupportedValue
+
+if TYPE_CHECKING:
+    from swarm.dropin.job.shipment import Shipment
+    from swarm.dropin.sending.samples import Sample
+    from swarm.dropin.sending.sender import Sender
 
 __all__: list[str] = []
 
 #: A random result with few possible values differs by chance in up to one of eight calls, so this many must differ.
 _RANDOM_CALLS: Final = 4
-#: A function whose samples keep failing on workers is not tried for ever.
-_MAX_SAMPLES: Final = _RANDOM_CALLS + 2
-_MAX_FILES: Final = 20
-#: The clock for files lags behind the precise one.
-_FILE_CLOCK_NS: Final = 20_000_000
-_SHOWN_CHARS: Final = 60
+#: A comparison counts as impossible once this many samples have had no result on one of the lanes.
+_MAX_FAILURES: Final = 4
 
 
 @attrs.define
@@ -50,33 +40,22 @@ class _Evidence:
     """What the samples of one function have shown, in all of the program's pools.
 
     Attributes:
+        calls: The number of its calls that either lane has got.
+        needs_earlier_files: A sample has differed, but its worker may have seen the own call's outputs.
         differing: The number of samples in a row with a difference.
         paths: The parts in which all of those have differed.
     """
 
-    samples: int = 0
+    calls: int = 0
+    failures: int = 0
     is_running: bool = False
     is_decided: bool = False
+    needs_earlier_files: bool = False
     differing: int = 0
     paths: set[str] | None = None
 
 
 _evidence: Final[collections.defaultdict[str, _Evidence]] = collections.defaultdict(_Evidence)
-
-
-@attrs.define(eq=False)
-class _OwnCall:
-    """The first call of a group of the own lane.
-
-    Attributes:
-        result: Set only for a sample.
-    """
-
-    call: Call
-    started_ns: int = attrs.field(factory=time.time_ns)
-    ended_ns: int = 0
-    result: Future[Run] | None = None
-    process_ids: set[int] = attrs.field(factory=set)
 
 
 class _Basis(NamedTuple):
@@ -88,213 +67,115 @@ class _Basis(NamedTuple):
     last_chunk: float
 
 
-class _Copy(NamedTuple):
-    value: Outline
-    files: dict[str, Outline]
-    took_s: float
-
-
-class _Inconclusive(Exception):
-    """A sample has no result on one of the lanes."""
-
-
 class Sampler:
-    """The checker of one job's workers. Each sample has a thread, for which nothing waits."""
+    """The checker of one pool's workers. It calls ``wake`` when a sample may be due, and when one has ended."""
 
-    def __init__(self, sender: Sender) -> None:
-        self._sender: Final = sender
+    def __init__(self, pool: PoolSettings, wake: Callable[[], None]) -> None:
+        self._pool: Final = pool
+        self._wake: Final = wake
         self._lock: Final = threading.Lock()
-        self._latest: _OwnCall | None = None
-        self._basis: _Basis | None = None
+        #: The own lane's running groups that are not samples yet, each with the time of its start.
+        self._candidates: Final[dict[Group, int]] = {}
+        self._samples: Final[dict[Group, Sample]] = {}
+        self._bases: Final[dict[str, _Basis]] = {}
+
+    def is_pending(self, function: str) -> bool:
+        """Return whether a function's comparison has neither ended nor proved impossible."""
+        return not _evidence[function].is_decided and _evidence[function].failures < _MAX_FAILURES
+
+    def is_only_call(self, group: Group) -> bool:
+        return _evidence[group.name].calls == 1
 
     def watch(self, group: Group, finish: Finish) -> Finish:
         """Note a group that the own lane is starting, and return the function that must get its outcome."""
-        call = group.calls[0]
-        if not call.is_prepared or call.is_staying or _evidence[group.name].is_decided:
+        if not group.calls[0].is_prepared or not self.is_pending(group.name):
             return finish
-        own = self._latest = _OwnCall(call)
+        _evidence[group.name].calls += len(group.calls)
+        self._candidates[group] = time.time_ns()
+        if group.name in self._bases:
+            self._wake()
 
         def record_and_finish(outcome: Outcome | BaseException) -> None:
             with self._lock:
-                own.ended_ns = time.time_ns()
-                if self._latest is own:  # its arguments may be large
-                    self._latest = None
-            if own.result is not None:
-                _record(own, outcome, is_alone=len(group.calls) == 1)
+                self._candidates.pop(group, None)
+                sample = self._samples.pop(group, None)
+            if sample is not None:
+                sample.record(outcome)
             finish(outcome)
 
         return record_and_finish
 
-    def consider(self, call: Call, shipment: Shipment, last_chunk: float) -> None:
-        """Start a sample if one is due. Call this in the sender's thread, after a call has gone to the workers."""
+    def note_offer(self, group: Group, shipment: Shipment, last_chunk: float) -> None:
+        """Note a group for workers. With shared files, the oldest shipment that fits has the fewest outputs."""
+        if not self.is_pending(group.name):
+            return
+        POOLS.unchecked.add(group.name)
+        _evidence[group.name].calls += len(group.calls)
+        if not (self._pool.layout.writable and self._find_basis(group.calls[0])):
+            self._bases[group.name] = _Basis(shipment, group.calls[0], time.time_ns(), last_chunk)
+
+    def start_samples(self, sender: Sender) -> None:
+        """Start the samples that are due. Call this in the sender's thread."""
+        for group, started_ns in reversed(self._candidates.copy().items()):
+            evidence = _evidence[group.name]
+            basis = self._find_basis(group.calls[0])
+            if basis is None or evidence.is_running or not sender.are_workers_isolated:
+                continue
+            # Many calls skip their work if they find their outputs, so such a sample can only prove equality.
+            may_see_outputs = bool(self._pool.layout.writable) and started_ns < basis.made_ns
+            if may_see_outputs and evidence.needs_earlier_files:
+                continue
+            sample: Sample = load("swarm.dropin.sending.samples").Sample(sender, basis.shipment, group, started_ns)
+            with self._lock:
+                if self._candidates.pop(group, None) is None:  # it has finished meanwhile
+                    continue
+                self._samples[group] = sample
+            try:
+                sample.send()
+                evidence.is_running = True
+                threading.Thread(
+                    target=self._check, args=(group.name, sample, may_see_outputs), name="pool_check", daemon=True
+                ).start()
+            except (SwarmError, RuntimeError):  # the call has a secret, or Python is exiting
+                evidence.failures += 1
+
+    def _find_basis(self, call: Call) -> _Basis | None:
         name = call.context.name
-        evidence = _evidence[name]
-        if evidence.is_decided:
-            return
-        POOLS.unchecked.add(name)
-        if evidence.is_running or evidence.samples >= _MAX_SAMPLES or not self._sender.are_workers_isolated:
-            return
-        with self._lock:
-            own = self._latest
-            basis = self._choose_basis(own, _Basis(shipment, call, time.time_ns(), last_chunk))
-            if own is None or own.ended_ns or basis is None:
-                return
-            own.result = Future()
-            own.process_ids.update(_list_process_ids())
-            self._basis = None
-        evidence.samples += 1
-        with contextlib.suppress(SwarmError, RuntimeError):  # the call has a secret, or Python is exiting
-            parts = list(filter(None, (own.call.context.function, *own.call.parts)))
-            self._sender.check_call(name, parts, own.call.data)
-            self._sender.share(parts)
-            first = self._send([own.call], basis.shipment)
-            evidence.is_running = True
-            threading.Thread(
-                target=self._check, args=(own, basis.shipment, first), name="pool_check", daemon=True
-            ).start()
-
-    def _choose_basis(self, own: _OwnCall | None, new: _Basis) -> _Basis | None:
-        """Return a shipment for an own call. It must not have the call's outputs, because many calls skip those."""
-        if own is None or not _is_alike(own.call, new.call):
+        basis = self._bases.get(name)
+        if basis is None or not self.is_pending(name) or not self._pool.router.admits_function(name):
             return None
-        if new.shipment.route.layout.shared:  # type: ignore[attr-defined]
-            old = self._basis
-            if old is None or not _is_alike(own.call, old.call) or own.call.chunk > old.last_chunk:
-                old = self._basis = new
-            return old if old.made_ns < own.started_ns else None
-        return new
+        is_alike = call.context.globals is basis.call.context.globals and call.map_key is basis.call.map_key
+        return basis if is_alike and call.chunk <= basis.last_chunk else None
 
-    def _check(self, own: _OwnCall, shipment: Shipment, first: Callable[[], Outcomes]) -> None:
-        name = own.call.context.name
-        with contextlib.suppress(Exception):  # the pool may have closed, and the summary names an unchecked function
-            self._decide(name, *self._compare(own, shipment, first))
-        _evidence[name].is_running = False
+    def _check(self, function: str, sample: Sample, may_see_outputs: bool) -> None:
+        evidence = _evidence[function]
+        try:
+            if sample.is_equal():
+                self._decide(function, sample)
+            elif may_see_outputs:
+                evidence.needs_earlier_files = True
+            else:
+                sample.repeat()
+                self._decide(function, sample)
+        except UnsupportedValue:  # the function's results are only ever pickled
+            evidence.failures = _MAX_FAILURES
+        except (CancelledError, RuntimeError):  # the pool has closed, and a later one can try again
+            pass
+        except Exception:  # noqa: BLE001 -- the program's classes may raise anything
+            evidence.failures += 1
+        evidence.is_running = False
+        self._wake()
 
-    def _decide(self, name: str, differences: list[Difference], is_random: bool) -> None:
-        evidence = _evidence[name]
-        differences = [one for one in differences if evidence.paths is None or one.path in evidence.paths]
+    def _decide(self, function: str, sample: Sample) -> None:
+        evidence = _evidence[function]
+        differences = [one for one in sample.differences if evidence.paths is None or one.path in evidence.paths]
         evidence.paths = {one.path for one in differences}
         evidence.differing += 1
-        if differences and is_random and evidence.differing < _RANDOM_CALLS:
+        if differences and sample.is_random and evidence.differing < _RANDOM_CALLS:
             return
-        evidence.is_decided = True
-        POOLS.unchecked.discard(name)
         if differences:
-            POOLS.differing.add(name)
-            NOTICES.add(_describe(name, differences[0]))
-
-    def _compare(
-        self, own: _OwnCall, shipment: Shipment, first: Callable[[], Outcomes]
-    ) -> tuple[list[Difference], bool]:
-        """Return the confirmed differences, and whether the call draws numbers that it has not seeded."""
-        copies = [_read_copy(first(), 0)]
-        if not _compare_runs(own, copies, is_random=False).differences:
-            return [], False
-        # What differs between two runs in one process depends on earlier calls, as it does on the own lane.
-        outcomes = self._send([own.call, own.call], _in_new_process(shipment), reports_randomness=True)()
-        copies += (_read_copy(outcomes, 0), _read_copy(outcomes, 1))
-        state = own.call.context.globals.state
-        has_generator = bool(state.generators) or "Random" in state.names  # the worker does not observe those
-        comparison = _compare_runs(own, copies, is_random=has_generator or outcomes.peek(2)[1] is not False)
-        return comparison.differences, comparison.is_random
-
-    def _send(self, calls: list[Call], shipment: Shipment, **options: object) -> Callable[[], Outcomes]:
-        # A pickle could act on this machine, as the own call's result may do.
-        route = attrs.evolve(shipment.route, may_pickle=False)  # type: ignore[call-arg]
-        return self._sender.lane.run_sample(calls, self._sender.isolate(attrs.evolve(shipment, route=route)), options)
-
-
-def _is_alike(first: Call, second: Call) -> bool:
-    is_same_function = first.context.name == second.context.name and first.context.globals is second.context.globals
-    return is_same_function and first.map_key is second.map_key
-
-
-def _list_process_ids() -> list[int]:
-    children = list(multiprocessing.process._children)  # type: ignore[attr-defined]  # active_children() would reap
-    return [os.getpid(), os.getppid(), *(child.ident for child in children if not child._closed)]
-
-
-def _record(own: _OwnCall, outcome: Outcome | BaseException, *, is_alone: bool) -> None:
-    """Keep the outline of a sample's result, before the program gets that."""
-    assert own.result is not None  # noqa: S101
-    try:
-        own.process_ids.update(_list_process_ids())
-        if isinstance(outcome, Outcome):
-            own.result.set_result(Run(outline_value(outcome.finished[0]()[1]), (outcome.took_s or 0) / outcome.count))
-        elif is_alone and not isinstance(outcome, BrokenExecutor | CancelledError):
-            own.result.set_result(Run(Container({}, f"it raises {type(outcome).__name__}", is_record=True), 0.0))
-        else:
-            raise _Inconclusive
-    except Exception as exc:  # noqa: BLE001 -- the program's classes may raise anything
-        own.result.set_exception(exc)
-
-
-def _in_new_process(shipment: Shipment) -> Shipment:
-    route = shipment.route
-    assert isinstance(route, SentPickledRoute) and route.bundle and route.code  # noqa: S101, PT018
-    code = msgspec.structs.replace(route.code, bundle=route.bundle.add_version())
-    return attrs.evolve(shipment, route=attrs.evolve(route, code=code, bundle=None))
-
-
-def _read_copy(outcomes: Outcomes, index: int) -> _Copy:
-    """Read a worker's run. An exception there needs no check, because the own lane then repeats the call."""
-    is_success, value = outcomes.peek(index)
-    if not is_success:
-        raise _Inconclusive
-    files = {change.entry.path: _outline_file(change) for change in outcomes.list_files(index)[:_MAX_FILES]}
-    return _Copy(outline_value(value), files, outcomes.took_s or 0.0)
-
-
-def _outline_file(change: Stored) -> Outline:
-    return outline_data(next(change.read(), b"")[:MAX_TEXT_BYTES], change.entry.size_bytes)
-
-
-def _compare_runs(own: _OwnCall, copies: list[_Copy], *, is_random: bool) -> Comparison:
-    assert own.result is not None  # noqa: S101
-    here = own.result.result()
-    files = _read_own_files(own, (path for path in copies[0].files if all(path in one.files for one in copies)))
-
-    def combine(value: Outline, outlines: dict[str, Outline]) -> Container:
-        members = {"the result": value} | {show_path(Path(path)): outlines[path] for path in files}
-        return Container(members, "", is_record=True)
-
-    runs = [Run(combine(one.value, one.files), one.took_s) for one in copies]
-    own_run = Run(combine(here.outline, files), here.took_s)
-    return Comparison(own_run, runs, own.process_ids, is_random=is_random)
-
-
-def _read_own_files(own: _OwnCall, paths: Iterable[str]) -> dict[str, Outline]:
-    """Return the outlines of the files that were last changed while a call ran."""
-    outlines = {}
-    for path in paths:
-        with contextlib.suppress(OSError):
-            status = os.lstat(path)
-            if stat.S_ISREG(status.st_mode) and own.started_ns - _FILE_CLOCK_NS < status.st_ctime_ns <= own.ended_ns:
-                with open(path, "rb") as file:
-                    outline = outline_data(file.read(MAX_TEXT_BYTES), status.st_size)
-                if os.lstat(path).st_ctime_ns == status.st_ctime_ns:
-                    outlines[path] = outline
-    return outlines
-
-
-def _describe(function: str, difference: Difference) -> str:
-    here, there = _shorten(difference.here, difference.there)
-    lines = (
-        f"{function}() gives different results on workers. In one call,",
-        escape_line(f"{difference.path}{difference.element}"[:200]) + " is",
-        f"  here:        {escape_line(here)}",
-        f"  on a worker: {escape_line(there)}",
-        "Further calls run here, but the results of earlier ones may be wrong.",
-        "To keep all calls on this machine, use: swarm python --local",
-    )
-    return "\n".join(lines)
-
-
-def _shorten(here: str, there: str) -> list[str]:
-    """Return the part of both texts at which they begin to differ."""
-    start = 0
-    if max(len(here), len(there)) > _SHOWN_CHARS:
-        equal = itertools.takewhile(bool, map(operator.eq, here, there))
-        start = max(0, sum(equal) - _SHOWN_CHARS // 2)
-    end = start + _SHOWN_CHARS
-    return ["…" * (start > 0) + text[start:end] + "…" * (len(text) > end) for text in (here, there)]
+            POOLS.differing.add(function)
+            self._pool.router.keep_call(function, reasons.DIFFERENT_RESULT.about(*differences[0].show()))
+        evidence.is_decided = True  # this releases the held outcomes, so it follows the verdict
+        POOLS.unchecked.discard(function)
+        self._bases.pop(function, None)  # its arguments may be large

@@ -264,6 +264,25 @@ def test_an_idle_process_waits_for_a_long_call_that_is_due():
     assert list_results(futures) == ["own", "own", "own", "workers", "workers"]
 
 
+def test_workers_continue_beside_held_groups_and_an_idle_process_takes_those_at_once(monkeypatch):
+    monkeypatch.setattr(FakeLane, "held", property(lambda lane: lane.running))
+    own, workers, _, futures = share(9, call_s=60.0)
+    assert len(workers.running) == 6
+    drain(own)
+    assert list_results(futures) == ["own"] * 9
+
+
+def test_the_journal_counts_an_outcome_as_delivered_only_once_it_is_read():
+    scheduler, tasks, _ = schedule(2)
+    delivered, held = [], []
+    scheduler._workers._recorder.record_delivered = lambda key, *_: delivered.append(key)
+    scheduler.deliver = lambda readers, *_: held.extend(readers)
+    complete(tasks[0], int, str)
+    assert delivered == []
+    assert [read() for _, read in held] == [(True, 0), (True, "")]
+    assert delivered == [("job", 0)]
+
+
 def test_a_process_that_has_an_abandoned_group_gets_no_other():
     own, workers, _, _ = share(100, call_s=1.0)
     workers.abandoned = 1

@@ -20,6 +20,7 @@ LATE_MODULES = (
     "swarm.dropin.guest.runner",
     "swarm.dropin.sending.libraries",
     "swarm.dropin.sending.sampler",
+    "swarm.dropin.sending.samples",
     "swarm.dropin.sending.sender",
     "swarm.dropin.launcher.commands",
     "swarm.dropin.launcher.dry_run",
