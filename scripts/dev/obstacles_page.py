@@ -10,7 +10,7 @@ from swarm.pool.notices import _TEXTS
 
 
 def obstacles() -> Iterator[str]:
-    records = [one.about("…", "…") for one in vars(reasons).values() if isinstance(one, Obstacle) and one.kind]
+    records = [one.about("…", "…", "…") for one in vars(reasons).values() if isinstance(one, Obstacle) and one.kind]
     observed = [reasons.describe_difference(kind, "PATH") for kind in _TEXTS]
     yield "# Why calls stay on your machine\n"
     yield 'A pool\'s notice says that a function "runs on this machine", and gives one of these causes.'

@@ -59,8 +59,7 @@ def describe_run(
     if own.calls and sent.calls and not totals.is_local:
         others = number_of(totals.machines, "other machine")
         summary = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}.\nThey took {times}"
-        if names := [f"{name}()" for name in sorted(pools.unchecked)]:
-            summary += f"\nResults of {list_names(names)} were not compared between machines."
+        summary += _name_unchecked(pools)
     else:
         summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
     for subject, cause in list(pools.staying.items())[:_MAX_CAUSES]:
@@ -69,6 +68,11 @@ def describe_run(
     if is_resumed or totals.is_local or not sent.calls:
         return summary
     return "\n".join(filter(None, (summary, _advise(sent, totals, pools, elapsed_s))))
+
+
+def _name_unchecked(pools: Pools) -> str:
+    names = [f"{name}()" for name in sorted(pools.unchecked) if pools.applied[name]]
+    return f"\nResults of {list_names(names)} were not compared between machines." if names else ""
 
 
 def _add_up(jobs: Collection[Work]) -> Work:
