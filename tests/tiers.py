@@ -145,6 +145,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_files.py::test_a_pipeline_gives_the_same_files",
     "tests/acceptance/test_first_steps.py",
     "tests/acceptance/test_hosts.py::test_calls_run_in_place_and_repeat_only_if_their_input_has_changed",
+    "tests/acceptance/test_hosts.py::test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here",
     "tests/acceptance/test_ipfs.py::test_no_result_is_lost_during_kubo_outage",
     "tests/acceptance/test_kills.py::test_tasks_complete_once_when_workers_are_killed",
     "tests/acceptance/test_local_sharing.py::test_job_continues_when_another_program_ends[a-9]",

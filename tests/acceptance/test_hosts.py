@@ -1,13 +1,14 @@
 """``swarm python --on``. ``scripts/checks/hosts`` has further scenarios, with Slurm and failing networks."""
 
 import os
+import re
 import subprocess
 import sys
 import textwrap
 
 import pytest
 
-from tests.acceptance.harness import command
+from tests.acceptance.harness import command, until
 from tests.acceptance.lab_hosts import open_lab
 from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.lab_hosts.scenarios import check_bare_hosts
@@ -29,6 +30,19 @@ def run(caller, *arguments, files=None, launcher=SWARM_PYTHON):
     write_files(caller.directory, {name: textwrap.dedent(text) for name, text in (files or {}).items()})
     options = {"cwd": caller.directory, "env": os.environ | caller.variables, "timeout": TEST_TIMEOUT_S}
     return subprocess.run([*launcher, *arguments], capture_output=True, text=True, check=False, **options)
+
+
+def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(caller):
+    caller.variables["API_TOKEN"] = "k3Jx9QmZ7vTb2LwP5nRd"
+
+    with caller.start("--on", HERE, "both_lanes.py") as terminal:
+        until(lambda: "API_TOKEN" in terminal.output or terminal.process.poll(), "the notice about the secret")
+        (caller.directory / "stop").touch()
+        assert terminal.wait() == 0
+
+    screen = "\n".join(terminal.lines)
+    assert "both_lanes.sign() runs on this machine" in screen
+    assert re.search(r"[1-9][\d,]* calls ran here, and [1-9][\d,]* on 1 other machine", screen), screen
 
 
 def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
@@ -89,22 +103,23 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
 
 def test_calls_in_place_lack_no_package_and_a_replaced_submit_sees_them(caller):
     program = """
-        import concurrent.futures, numpy
-
-        class Executor(concurrent.futures.ProcessPoolExecutor):
-            def submit(self, *args):
-                print("submitted")
-                return super().submit(*args)
+        import concurrent.futures, numpy, os
 
         def add(count):
-            return int(numpy.ones(count).sum())
+            return f"{numpy.ones(count).sum():.0f} on {os.getenv('HOSTNAME')}"
 
-        with Executor() as pool:
-            print(list(pool.map(add, [1, 2])), list(pool.map(add, [3, 4, 5], chunksize=2)))
+        def watch(*args):
+            print("submitted")
+            return submit(*args)
+
+        with concurrent.futures.ProcessPoolExecutor() as pool:
+            submit = pool.submit
+            pool.submit = watch
+            print(*pool.map(add, [1, 2]), *pool.map(add, [3, 4, 5], chunksize=2), sep="\\n")
     """
-    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": program})
+    done = run(caller, "--on", f"{HERE} HOSTNAME=lab1", "--no-local", "main.py", files={"main.py": program})
 
-    assert done.stdout == 4 * "submitted\n" + "[1, 2] [3, 4, 5]\n", done.stderr
+    assert done.stdout.splitlines() == 4 * ["submitted"] + [f"{count} on lab1" for count in range(1, 6)], done.stderr
     assert "numpy" not in done.stderr
 
 

@@ -12,7 +12,6 @@ import zlib
 import pytest
 
 from swarm.dropin.hosts import sameness
-from swarm.dropin.hosts.agent import is_own_connection
 from swarm.dropin.hosts.link import Kind, Link, LinkLost
 from swarm.dropin.hosts.shell import HostError, Shell
 
@@ -129,6 +128,32 @@ async def test_a_copy_of_the_directory_does_not_count_as_shared(tmp_path):
             )
 
 
+async def test_a_clone_of_the_disk_does_not_count_as_shared_although_its_inodes_are_equal(tmp_path):
+    work = tmp_path / "work"
+    work.mkdir()
+    # Like a clone, this interpreter keeps reporting the directory as it first saw it.
+    python = tmp_path / "python"
+    python.write_text(f'#!/bin/sh\n[ -e "$0.seen" ] || {sys.executable} "$@" > "$0.seen"\ncat "$0.seen"\n')
+    python.chmod(0o755)
+
+    async with open_shell("sh") as shell:
+        assert await sameness.has_path(shell, str(work), str(python), is_written=False)
+        assert not await sameness.has_path(shell, str(work), str(python), is_written=True)
+
+
+async def test_an_environment_with_other_packages_does_not_count_as_the_same(tmp_path, monkeypatch):
+    packages = tmp_path / "site-packages"
+    (packages / "solver-1.0.dist-info").mkdir(parents=True)
+    monkeypatch.setenv("PYTHONPATH", str(packages))
+    command = sameness.build_description(sys.executable)
+    expected = await sameness.describe_environment(command)
+
+    async with open_shell("sh") as shell:
+        assert await sameness.has_environment(shell, command, expected)
+        (packages / "solver-1.0.dist-info").rename(packages / "solver-2.0.dist-info")
+        assert not await sameness.has_environment(shell, command, expected)
+
+
 async def test_a_host_gets_no_other_variables_before_it_is_known_to_share_the_files(tmp_path, monkeypatch):
     async with open_shell("sh", "-c", f"tee {tmp_path}/received | sh") as shell:
         monkeypatch.setenv("DB_PW", "hunter2")
@@ -148,10 +173,26 @@ async def test_secret_variables_and_those_of_the_login_stay_here(monkeypatch):
     assert "CONDA_PREFIX='value of CONDA_PREFIX'" in exported
 
 
-@pytest.mark.parametrize(("owner", "is_own"), [(os.geteuid(), True), (65534, False)])
-async def test_only_the_users_own_connections_are_accepted(owner, is_own):
-    with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
+@pytest.mark.parametrize(("owner", "is_served"), [(os.geteuid(), True), (65534, False)])
+async def test_an_agent_serves_only_its_users_connections(tmp_path, owner, is_served):
+    program = """if True:
+        import asyncio, pathlib
+        from swarm.dropin.hosts.agent import _Agent
+
+        async def serve():
+            print(_Agent(pathlib.Path())._listen(lambda connection: connection.send(b"!")), flush=True)
+            await asyncio.to_thread(input)
+
+        asyncio.run(serve())
+    """
+    pipes = {"stdin": asyncio.subprocess.PIPE, "stdout": asyncio.subprocess.PIPE}
+    agent = await asyncio.create_subprocess_exec(sys.executable, "-c", program, cwd=tmp_path, **pipes)
+    url = await agent.stdout.readline()
+
+    with socket.socket() as client:
         os.fchown(client.fileno(), owner, -1)
-        client.connect(listener.getsockname())
-        with listener.accept()[0] as connection:
-            assert is_own_connection(connection) is is_own
+        client.connect(("127.0.0.1", int(url.rpartition(b":")[2])))
+        answer = client.recv(1)
+    await agent.communicate(b"\n")
+
+    assert bool(answer) is is_served
