@@ -159,6 +159,8 @@ class Program:
             "any": rng.randrange(self.calls),
             "late": rng.randrange(self.calls // 2, self.calls),
         }
+        if "renews" in self.tags:  # the default size depends on how many processes exist at that moment
+            self._numbers["chunks"] = f", chunksize={chunksize}"
 
     def describe(self) -> str:
         return " ".join(part.name for part in self.parts if not part.name.startswith("no-"))
