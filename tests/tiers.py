@@ -148,6 +148,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_hosts.py::test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here",
     "tests/acceptance/test_ipfs.py::test_no_result_is_lost_during_kubo_outage",
     "tests/acceptance/test_kills.py::test_tasks_complete_once_when_workers_are_killed",
+    "tests/acceptance/test_life_cycle.py::test_ctrl_c_lets_calls_finish_and_clean_up",
     "tests/acceptance/test_local_sharing.py::test_job_continues_when_another_program_ends[a-9]",
     "tests/acceptance/test_lost_answer.py",
     "tests/acceptance/test_mcp.py::test_every_tool_works_over_stdio_with_the_local_swarm",

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 import time
+import traceback
 import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -216,8 +217,11 @@ class Core:
         if series.pickler is not None and not series.is_frozen:
             series.pickler.forget()
 
-    def close(self, *, wait: bool, cancel: bool = False) -> None:
-        """Accept no more calls. With ``cancel``, cancel those that have not started."""
+    def close(self, *, wait: bool, cancel: bool = False, error: BaseException | None = None) -> None:
+        """Accept no more calls. With ``cancel``, cancel those that have not started. ``error`` is the reason."""
+        if isinstance(error, KeyboardInterrupt):
+            self._recorder.runs.is_interrupted = True
+            _interrupt(self.scheduler, error)
         self.release()
         self.scheduler.close(cancel=cancel)
         if wait:
@@ -412,9 +416,18 @@ def _close_soon(scheduler: Scheduler, holder: _Holder) -> None:
     scheduler.close_soon()
 
 
+def _interrupt(scheduler: Scheduler, error: KeyboardInterrupt) -> None:
+    """Handle Ctrl-C in an executor. As in the standard class, the calls on this machine end by themselves."""
+    frames = {frame.f_code.co_qualname for frame, _ in traceback.walk_tb(error.__traceback__)}
+    # An interrupted submission may have counted a call that will never run.
+    may_hang = frames & {method.__qualname__ for method in (Core.submit, Shortcut.submit, Scheduler._advance)}
+    if may_hang or scheduler.awaits_workers:  # the signal does not reach other machines
+        scheduler.terminate(spares_own=True)
+
+
 def _finish_at_exit(*, has_threads: bool = True) -> None:
     """End the pools. While other threads may still use one that needs no job, it is left open, as a standard one is."""
-    is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt)
+    error = getattr(sys, "last_value", None)
     ending = [
         (scheduler, one.is_awaited)
         for scheduler, one in list(_schedulers.items())
@@ -422,8 +435,10 @@ def _finish_at_exit(*, has_threads: bool = True) -> None:
     ]
     for scheduler, is_awaited in ending:
         del _schedulers[scheduler]
-        if is_interrupted or not is_awaited:
+        if not is_awaited:
             scheduler.terminate()
+        elif isinstance(error, KeyboardInterrupt):
+            _interrupt(scheduler, error)
     for scheduler, _ in ending:
         scheduler.close()
         scheduler.wait()

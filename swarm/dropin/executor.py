@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import functools
 import itertools
 import queue
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from concurrent.futures import Executor, Future, process
 from multiprocessing.context import BaseContext
 from typing import Any, Final, ParamSpec, TypeVar
@@ -83,6 +82,9 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             receiver.start()
         else:
             core.submit(Chunk([(fn, args, kwargs)]), receiver)
+        pending = vars(self)["_pending_work_items"]
+        pending[id(receiver.future)] = process._WorkItem(receiver.future, fn, (), {})
+        receiver.future.add_done_callback(functools.partial(pending.pop, id(receiver.future)))
         return receiver.future
 
     def map(
@@ -106,7 +108,9 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
-        return map_calls(core, fn, iterables, timeout_s=timeout, chunksize=chunksize, buffersize=buffersize)
+        return map_calls(
+            core, fn, iterables, self._pending_work_items, timeout_s=timeout, chunksize=chunksize, buffersize=buffersize
+        )
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the job once the submitted ones have finished."""
@@ -115,9 +119,17 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             self._core.close(wait=wait, cancel=cancel_futures)
 
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, KeyboardInterrupt) and self._core is not None:  # Ctrl-C does not reach other machines
-            self._core.terminate()
+        if self._core is not None:
+            self._core.close(wait=False, error=error)
         self.shutdown()
+
+    def __getattr__(self, name: str) -> Any:
+        """Return the private attributes with which programs watch the processes."""
+        if name == "_processes" and self._core is not None:
+            return self._core.own.by_pid.copy()  # a program may end processes while it iterates
+        if name == "_broken" and self._core is not None:
+            return self._core.own.breakage or False
+        return super().__getattribute__(name)
 
     def _get_core(self) -> Core | None:
         if is_child() or self._shutdown_thread or process._global_shutdown:
@@ -125,7 +137,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         with self._core_lock:
             if self._core is None:
                 self._core = self._open_core()
-                self._processes = _Processes(self._core.own.by_pid)
+                del self._processes, self._broken
             return self._core
 
     def _force_shutdown(self, operation: str) -> None:
@@ -139,12 +151,16 @@ def map_calls(
     core: Core,
     function: Any,
     iterables: Sequence[Iterable[Any]],
+    pending: MutableMapping[Any, Any],
     *,
     timeout_s: float | None,
     chunksize: int,
     buffersize: int | None = None,
 ) -> Iterator[Any]:
-    """Submit the calls of an executor's ``map``, and return the iterator of their results."""
+    """Submit the calls of an executor's ``map``, and return the iterator of their results.
+
+    ``pending`` has an entry for each unfinished chunk.
+    """
     is_frozen = buffersize is None and all(type(one) in _PLAIN_ITERABLES for one in iterables)
     count = MapCount()
     series = Series(
@@ -153,7 +169,7 @@ def map_calls(
         is_frozen=is_frozen,
         key=count,
     )
-    mapping = _Map(core, function, series, timeout_s)
+    mapping = _Map(core, function, series, pending, timeout_s)
     rows = zip(*iterables, strict=False)
     chunks = iter(lambda: tuple(itertools.islice(rows, mapping.choose_slice(chunksize))), ())
     with core.scheduler.hold() if is_frozen else contextlib.nullcontext():
@@ -165,36 +181,26 @@ def map_calls(
     return mapping.iterate(chunks, chunksize)
 
 
-class _Processes(collections.UserDict[int, Any]):
-    """A view of a changing dictionary, whose iterators use a copy. A program may end processes while it iterates."""
-
-    def __init__(self, by_pid: dict[int, Any]) -> None:
-        self.data = by_pid
-
-    def __iter__(self) -> Iterator[int]:
-        return iter(self.data.copy())
-
-    def values(self) -> Any:
-        return self.data.copy().values()
-
-    def items(self) -> Any:
-        return self.data.copy().items()
-
-    def copy(self) -> Any:
-        return self.data.copy()
-
-
 class _Map:
     """The calls of one ``map``. A future for each would take more time and memory than a short call."""
 
-    def __init__(self, core: Core, function: Any, series: Series, timeout_s: float | None) -> None:
+    def __init__(
+        self, core: Core, function: Any, series: Series, pending: MutableMapping[Any, Any], timeout_s: float | None
+    ) -> None:
         arrivals: queue.SimpleQueue[tuple[int, bool, Any]] = queue.SimpleQueue()
+
+        def finish(index: int, is_success: bool, value: Any) -> None:
+            pending.pop((arrivals, index), None)
+            arrivals.put((index, is_success, value))
+
         self.series: Final = series
         self._core: Final = core
         self._function: Final = function
         self._deadline: Final = None if timeout_s is None else time.monotonic() + timeout_s
         self._arrivals: Final = arrivals
-        self._receiver: Final = Receiver(lambda *outcome: arrivals.put(outcome))
+        self._receiver: Final = Receiver(finish)
+        self._pending: Final = pending
+        self._entry: Final[object] = process._WorkItem(Future(), function, (), {})
         self._early: Final[dict[int, tuple[bool, Any]]] = {}
 
     def choose_slice(self, chunksize: int) -> int:
@@ -204,6 +210,9 @@ class _Map:
 
     def submit(self, chunk: Any) -> None:
         series = self.series
+        indexes = range(series.count, series.count + len(chunk))
+        for index in indexes[-1:] if series.has_chunks else indexes:
+            self._pending[self._arrivals, index] = self._entry
         for offset, args in enumerate(chunk):
             finish = functools.partial(self._receiver.finish, series.count)
             if series.has_chunks or not self._core.shortcut.submit((self._function, args, {}), finish):

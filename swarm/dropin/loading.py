@@ -19,17 +19,11 @@ from typing import Any, Final
 
 __all__: list[str] = []
 
-_INSTALLER: Final = os.path.join(os.path.dirname(__file__), "launcher", "startup", "swarm_imports.py")
 #: A pickle can name only the standard library until this package is loaded.
 _RESOLVE: Final = (
     "('swarm' not in __import__('sys').modules and exec(install, {})) "
     "or getattr(__import__(module, fromlist=[name]), name)"
 )
-_INSTALL: Final = """import importlib.util
-spec = importlib.util.spec_from_file_location("swarm_imports", {installer!r})
-module = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(module)
-module.install({runtime!r}, {directory!r})"""
 
 _loaded: Final[dict[str, ModuleType]] = {}
 _lock: Final = threading.RLock()
@@ -62,5 +56,4 @@ class Reference:
         private = sys.modules.get("swarm._private")
         if private is None:
             return pkgutil.resolve_name, (f"{self._module}:{self._name}",)
-        install = _INSTALL.format(installer=_INSTALLER, runtime=private.__path__[0], directory=private.directory)
-        return eval, (_RESOLVE, {"install": install, "module": self._module, "name": self._name})
+        return eval, (_RESOLVE, {"install": private.installer, "module": self._module, "name": self._name})

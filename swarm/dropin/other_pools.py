@@ -110,7 +110,7 @@ def replace_loky(module: ModuleType) -> None:
     def shutdown(self: Any, wait: bool = True, kill_workers: bool = False) -> None:
         methods["shutdown"](self, wait, kill_workers)
         if calls := vars(self).get(_CALLS):
-            calls.close(wait=wait, kill=kill_workers or isinstance(sys.exception(), KeyboardInterrupt))
+            calls.close(wait=wait, kill=kill_workers)
 
     standard.__init__ = initialize
     standard.submit = submit
@@ -166,7 +166,7 @@ class _LokyCalls:
             core = self._open(size)
             core.is_outdated = True
             self._function = None
-        return map_calls(core, function, tuple(iterables), timeout_s=timeout_s, chunksize=chunksize)
+        return map_calls(core, function, tuple(iterables), {}, timeout_s=timeout_s, chunksize=chunksize)
 
     def close(self, *, wait: bool, kill: bool = False) -> None:
         if self._core is None:
@@ -174,7 +174,7 @@ class _LokyCalls:
         if kill:
             self._plain.shutdown(kill_workers=True)
             self._core.terminate()
-        self._core.close(wait=wait)
+        self._core.close(wait=wait, error=sys.exception())
         if wait:
             self._plain.shutdown()
 

@@ -1,7 +1,7 @@
 """The replacement for ``multiprocessing.Pool``.
 
-The standard class's methods put tasks on ``_taskqueue``, and wait for the objects in ``_cache``. Only what lies between
-those is replaced, so ``map``, ``imap``, ``apply_async`` and the others are the standard ones.
+Like ``ThreadPool``, it replaces only the standard class's processes and the queues to them. The methods, the threads
+and the life cycle are the standard ones.
 """
 
 from __future__ import annotations
@@ -11,15 +11,14 @@ import functools
 import inspect
 import itertools
 import math
-import multiprocessing
 import multiprocessing.pool
-import os
+import queue
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from multiprocessing.context import BaseContext
-from multiprocessing.pool import CLOSE, RUN, TERMINATE
+from multiprocessing.pool import CLOSE, INIT, RUN, TERMINATE
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
@@ -35,7 +34,7 @@ from swarm.pool.processes import Processes
 
 __all__: list[str] = []
 
-#: ``imap`` reads this many tasks ahead, because its input may be endless.
+#: ``imap`` reads this many calls ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
 #: The standard class divides a ``map`` in this way.
 _CHUNKS_PER_PROCESS: Final = 4
@@ -60,7 +59,7 @@ class _RemoteProcess:
         return None if self.is_alive() else 0
 
     def is_alive(self) -> bool:
-        return bool(self._pool._state == RUN or (self._pool._state == CLOSE and self._pool._unfinished))
+        return bool(self._pool._state == RUN or (self._pool._state == CLOSE and self._pool._cache))
 
 
 class _Previewed:
@@ -81,7 +80,10 @@ class _Previewed:
 class Pool(multiprocessing.pool.Pool):
     """A ``multiprocessing.Pool`` whose calls run on the swarm. It takes the options of ``ProcessPoolExecutor`` too."""
 
-    _state = TERMINATE
+    _state = INIT
+    _cache: Any
+    _processes: int
+    _task_handler: threading.Thread
     # The module of the pool that is replaced. See also ``Processes.dill_pickler``.
     _module: Any = multiprocessing.pool
     _pickler: Any = None
@@ -103,13 +105,6 @@ class Pool(multiprocessing.pool.Pool):
         context: BaseContext | None = None,
         **options: Any,
     ) -> None:
-        if processes is not None and processes < 1:
-            raise ValueError("Number of processes must be at least 1")
-        if maxtasksperchild is not None and (not isinstance(maxtasksperchild, int) or maxtasksperchild <= 0):
-            raise ValueError("maxtasksperchild must be a positive int or None")
-        if initializer is not None and not callable(initializer):
-            raise TypeError("initializer must be a callable")
-        self._processes: Final = processes or getattr(os, "process_cpu_count", os.cpu_count)() or 1
         self._arguments: Final = Processes(
             max_workers=processes and int(processes),
             context=context or self._module.get_context(),
@@ -118,21 +113,18 @@ class Pool(multiprocessing.pool.Pool):
             max_calls_per_child=maxtasksperchild,
             dill_pickler=self._pickler,
         )
-        self._cache: Final[dict[int, Any]] = {}
-        self._taskqueue: Final = SimpleNamespace(put=functools.partial(Pool._put, weakref.proxy(self)))
-        #: Guards the following attributes.
-        self._counting: Final = threading.RLock()
-        self._changed: Final = threading.Condition(self._counting)
-        self._unfinished = 0
-        self._feeders = 0
+        self._options: Final = parse_options(**options)
         self._delivering: Final = threading.RLock()
-        self._core: Final = Core(
-            self._arguments, parse_options(**options), int(self._processes), is_awaited=False, is_pool=True
-        )
         #: The series of the ``map`` that a thread is submitting.
         self._mapping: Final = threading.local()
+        #: An entry for each map that the task handler has yet to submit.
+        self._feeds: Final[list[None]] = []
         self._is_unused = True
-        self._state = RUN
+        super().__init__(processes, initializer, initargs, maxtasksperchild, context)
+        self._handler_queue: Final = vars(self)["_taskqueue"]
+        self._taskqueue: Final = _TaskQueue(self)
+        # Waking the worker handler after each result would slow short calls down. Only ``close`` needs that.
+        self._cache.notifier = SimpleNamespace(put=lambda _: None)
         self._core.check_initializer()
 
     __new__.__signature__ = inspect.signature(__init__)  # type: ignore[attr-defined]
@@ -143,31 +135,32 @@ class Pool(multiprocessing.pool.Pool):
     @property
     def _pool(self) -> Sequence[Any]:
         """The base class chooses the size of its chunks from the length of this."""
+        if self._state == INIT:  # its threads must leave the processes to the lanes
+            return []
         count = self._core.count_processes()
         own = list(self._core.own.by_pid.values())
         return own if self._core.starts_here and len(own) == count else [_RemoteProcess(self, n) for n in range(count)]
 
+    @_pool.setter
+    def _pool(self, _empty: Sequence[Any]) -> None:
+        """Ignore the base class's list."""
+
     def close(self) -> None:
-        """Accept no more calls."""
-        if self._state == RUN:
-            self._state = CLOSE
-        self._count_feeders(0)
+        """Accept no more calls. The processes exit after the last one."""
+        if self._is_unused and self._state == RUN and self._arguments.initializer is not None:
+            self._core.own.wake()  # workers run an initializer only before a call
+        self._cache.notifier = vars(self)["_change_notifier"]
+        super().close()
+        self._close_core()
 
     def terminate(self) -> None:
         """Stop the unfinished calls."""
-        with self._changed:
-            self._state = TERMINATE
-            self._changed.notify_all()
+        super().terminate()
         self._core.terminate()
 
     def join(self) -> None:
         """Wait for the calls. ``close`` or ``terminate`` must come first."""
-        if self._state == RUN:
-            raise ValueError("Pool is still running")
-        if self._is_unused and self._state == CLOSE and self._arguments.initializer is not None:
-            self._core.own.wake()  # workers run an initializer only before a call
-        with self._changed:
-            self._changed.wait_for(lambda: not self._unfinished or self._state == TERMINATE)
+        super().join()
         self._core.close(wait=True)
 
     def map(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
@@ -187,7 +180,7 @@ class Pool(multiprocessing.pool.Pool):
         if not hasattr(iterable, "__len__"):  # a generator may use this pool too
             iterable = list(iterable)
         is_frozen = type(iterable) in (list, tuple, range)
-        count = MapCount()
+        count = MapCount(len(iterable))
         series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, may_wait=may_wait, key=count)
         if chunksize is None and not self._core.starts_here and self._state == RUN:
             # Chunks follow the number of the workers' processes, unless the results depend on their size.
@@ -199,65 +192,71 @@ class Pool(multiprocessing.pool.Pool):
         try:
             return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]
         finally:
-            count.size = series.count
             vars(self._mapping).clear()
 
-    def _put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:
-        tasks, set_length = item
-        self._is_unused = False
-        if set_length is None:
-            series = vars(self._mapping).pop("series", None)
-            with contextlib.nullcontext() if series is None else self._core.scheduler.hold():
-                for task in tasks:
-                    self._submit(task, series)
-        else:
-            self._count(1)
-            self._count_feeders(1)
-            threading.Thread(target=self._feed, args=(tasks, set_length), name="pool_imap", daemon=True).start()
+    def _setup_queues(self) -> None:
+        self._inqueue = None
+        self._outqueue: queue.SimpleQueue[None] = queue.SimpleQueue()
+        self._quick_get = self._outqueue.get
+        self._quick_put = lambda task: task[-1]()
 
-    def _feed(self, tasks: Iterable[_Task], set_length: Callable[[int], None]) -> None:
-        length = 0
-        series = Series(may_wait=True)
-        for task in tasks:
-            if self._unfinished >= _MAX_UNFINISHED:
-                with self._changed:
-                    self._changed.wait_for(lambda: self._unfinished < _MAX_UNFINISHED or self._state == TERMINATE)
-            if self._state == TERMINATE:
-                return
-            length += 1
-            series.has_chunksize = task[2] is self._module.mapstar
-            try:
-                self._submit(task, series)
-            except Exception as exc:  # noqa: BLE001 -- the iterator raises it
-                self._count(1)
-                self._finish(task[0], task[1], False, exc)
-                break
-        self._count_feeders(-1)
-        set_length(length)
-        self._count(-1)
+    _get_sentinels = vars(multiprocessing.pool.ThreadPool)["_get_sentinels"]
+
+    def _repopulate_pool(self) -> None:
+        self._core = Core(self._arguments, self._options, int(self._processes), is_awaited=False, is_pool=True)
+
+    @staticmethod
+    def _terminate_pool(*state: Any) -> None:
+        """End the base class's threads without waiting, because one may be blocked by the input of ``imap``."""
+        *_, notifier, worker_handler, task_handler, result_handler, _cache = state
+        for thread in (worker_handler, task_handler, result_handler):
+            thread._state = TERMINATE
+        notifier.put(None)
+
+    def _put(self, tasks: Iterable[_Task], set_length: Callable[[int], None] | None) -> None:
+        self._is_unused = False
+        series = vars(self._mapping).pop("series", None) if set_length is None else Series(may_wait=True)
+        if set_length is not None or self._may_defer(series):
+            self._feeds.append(None)
+            submit = self._submit if set_length is None else self._submit_lazy
+            steps = ((*task[:2], functools.partial(submit, task, series)) for task in tasks)
+            self._handler_queue.put((steps, functools.partial(_end_feed, weakref.ref(self), set_length)))
+            return
+        with contextlib.nullcontext() if series is None else self._core.scheduler.hold():
+            for task in tasks:
+                try:
+                    self._submit(task, series)
+                except BaseException:
+                    self._cache.pop(task[0], None)  # ``join`` would wait for it
+                    raise
+
+    def _may_defer(self, series: Series | None) -> bool:
+        """Return whether the task handler submits a map, so that a signal cannot interrupt that."""
+        if series is None or not series.may_wait:  # the program could change the arguments meanwhile
+            return False
+        return self._core.starts_here and threading.current_thread() is not self._task_handler
+
+    def _submit_lazy(self, task: _Task, series: Any) -> None:
+        while self._core.scheduler.unfinished >= _MAX_UNFINISHED and not self._core.scheduler.wait_for_room():
+            pass
+        series.has_chunksize = task[2] is self._module.mapstar
+        self._submit(task, series)
 
     def _submit(self, task: _Task, series: Series | None) -> None:
         key, index, function, args, kwargs = task
         if (starred := _unwrap_pathos(function)) is not None:
             function, args = starred, args[0]
         finish = functools.partial(self._finish, key, index)
-        self._count(1)
-        try:
-            if function is self._module._helper_reraises_exception:  # the input's iterator has failed
-                finish(False, args[0])
-            elif function is self._module.mapstar or function is self._module.starmapstar:
-                mapped, items = args[0]
-                chunk = Chunk(items, mapped, is_starred=function is self._module.starmapstar)
-                if not chunk.is_starred and (starred := _unwrap_pathos(mapped)) is not None:
-                    chunk = Chunk(items, starred, is_starred=True)
-                self._core.submit(chunk, ChunkReceiver(len(items), finish), series)
-            elif not self._core.shortcut.submit((function, args, kwargs), finish):
-                self._core.submit(
-                    Chunk([(function, args, kwargs)]), Receiver(lambda _, *outcome: finish(*outcome)), series
-                )
-        except BaseException:
-            self._count(-1)
-            raise
+        if function is self._module._helper_reraises_exception:  # the input's iterator has failed
+            finish(False, args[0])
+        elif function is self._module.mapstar or function is self._module.starmapstar:
+            mapped, items = args[0]
+            chunk = Chunk(items, mapped, is_starred=function is self._module.starmapstar)
+            if not chunk.is_starred and (starred := _unwrap_pathos(mapped)) is not None:
+                chunk = Chunk(items, starred, is_starred=True)
+            self._core.submit(chunk, ChunkReceiver(len(items), finish), series)
+        elif not self._core.shortcut.submit((function, args, kwargs), finish):
+            self._core.submit(Chunk([(function, args, kwargs)]), Receiver(lambda _, *outcome: finish(*outcome)), series)
 
     def _finish(self, key: int, index: int, is_success: bool, value: Any) -> None:
         if not is_success and isinstance(value, SystemExit):  # it would end the program as if that had succeeded
@@ -272,25 +271,37 @@ class Pool(multiprocessing.pool.Pool):
                     self._cache[key]._set(index, (is_success, value))
         except BaseException:  # noqa: BLE001 -- the other calls of its group must still finish
             POOL_LOG.exception("A callback of the pool failed.")
-            result = self._cache.pop(key, None)
-            if isinstance(result, self._module.ApplyResult):  # it has its value, but is ready only after its callback
-                result._event.set()
-        finally:
-            self._count(-1)
+            self._cache[key]._event.set()  # it has its value, but is ready only after its callback
+            del self._cache[key]
 
-    def _count_feeders(self, change: int) -> None:
-        """Count the threads of ``imap``, and let go of the program's globals once nothing can submit a call."""
-        with self._changed:
-            self._feeders += change
-            is_complete = self._state == CLOSE and not self._feeders
-        if is_complete:
-            self._core.release()
+    def _close_core(self) -> None:
+        if self._state == CLOSE and not self._feeds:
+            self._core.close(wait=False)
 
-    def _count(self, change: int) -> None:
-        with self._counting:
-            self._unfinished += change
-            if change < 0 and (not self._unfinished or self._unfinished >= _MAX_UNFINISHED - 1):
-                self._changed.notify_all()
+
+class _TaskQueue:
+    """The queue on which a pool's methods put their tasks. Programs read its size to limit their submissions."""
+
+    def __init__(self, pool: Pool) -> None:
+        self._pool: Final = weakref.proxy(pool)
+
+    def put(self, item: tuple[Iterable[_Task], Callable[[int], None] | None]) -> None:
+        self._pool._put(*item)
+
+    def qsize(self) -> int:
+        return max(0, len(self._pool._cache) - int(self._pool._processes))
+
+    def empty(self) -> bool:
+        return not self.qsize()
+
+
+def _end_feed(reference: weakref.ref[Pool], set_length: Callable[[int], None] | None, length: int) -> None:
+    """Note that a map has been submitted. The task handler keeps this function, which must not keep the pool."""
+    if (pool := reference()) is not None:
+        pool._feeds.pop()
+        pool._close_core()
+    if set_length is not None:
+        set_length(length)
 
 
 def _unwrap_pathos(function: Any) -> Any:

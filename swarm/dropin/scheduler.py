@@ -5,6 +5,7 @@ A lane has only a few groups for each process. Other calls wait here, so that th
 
 from __future__ import annotations
 
+import _thread
 import collections
 import contextlib
 import functools
@@ -177,20 +178,33 @@ class Scheduler:
                 calls = [call for _, group in self._list_running() for call in group.calls]
                 calls += (*self._staying, *self._waiting)
             _withdraw(reversed(calls))
-        self.close_soon()
+        self._is_closed = True
         self.cancel_unwanted()
         self._advance()
 
     def close_soon(self) -> None:
         """Leave the closing to another thread. The garbage collector calls this, perhaps while a lock is held."""
-        self._is_closed = True
+        if not self._is_closed:
+            with contextlib.suppress(RuntimeError):  # Python is exiting
+                _thread.start_new_thread(self.close, ())  # a Thread would need locks
 
-    def terminate(self) -> None:
+    @property
+    def awaits_workers(self) -> bool:
+        if self._workers is None:
+            return False
+        if self._is_sharing or self._lanes[self._own]:
+            return bool(self._lanes[self._workers])
+        return self.unfinished > 0  # they may be running the tasks of an earlier run
+
+    def terminate(self, *, spares_own: bool = False) -> None:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
         with self._lock:
             self.is_terminated = True
             is_unfinished = self.unfinished > 0
-        self._own.abort()
+        if spares_own:
+            self._own.close()
+        else:
+            self._own.abort()
         if is_unfinished and self._workers is not None:
             self._workers.abort()
         self.close()

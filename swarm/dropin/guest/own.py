@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import inspect
 import io
+import itertools
 import logging
-import multiprocessing
 import multiprocessing.pool
 import os
 import pickle
@@ -26,6 +27,7 @@ from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
 from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
 from swarm.dropin.guest.local_recorder import UNRECORDED
+from swarm.dropin.guest.replies import load_reply
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
 
@@ -44,6 +46,8 @@ FROM_CALL: Final = "_swarm_from_call"
 #: Writing values that are larger than this for each second of their calls would slow the program down.
 _MAX_SAVED_BYTES_PER_S: Final = 200_000_000
 _MIN_SAVED_BYTES: Final = 1_000_000
+#: Each failure to start delays the next attempt by this much more.
+_RETRY_S: Final = 0.1
 #: Values of these types need no special pickler.
 _PLAIN: Final = SCALAR_TYPES | {bytes}
 
@@ -125,6 +129,7 @@ class Setup(NamedTuple):
     Attributes:
         is_pool: It replaces ``multiprocessing.Pool``.
         dill_pickler: See ``Processes``.
+        imports_main: New interpreters import the main module, as they usually do.
     """
 
     initializer: Callable[..., object] | None
@@ -133,6 +138,7 @@ class Setup(NamedTuple):
     witness: WitnessArguments
     is_pool: bool
     dill_pickler: Any = None
+    imports_main: bool = True
 
 
 class _Pickle:
@@ -163,44 +169,46 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
     Args:
         queue: The tasks of all processes.
         lock: Guards it.
-        link: This process's connection to the program. It first says whether the process is needed.
-        cell: The shared memory for this process's ``Activity``.
+        link: This process's connection to the program. Its first message wakes the process.
+        cell: The shared memory for this process's ``Activity``, and for whether the pool has been terminated.
         setup: See ``Setup``.
         unused: The program's ends of the connections, which a fork has inherited.
     """
     for connection in unused:
         connection.close()
-    multiprocessing.current_process()._config["daemon"] = False  # type: ignore[attr-defined]  # calls may have pools
+    _allow_children()
     _process.link = link
-    activity = cell.create_memoryview().cast("q")
-    pickle_values = functools.partial(_pickle_values, setup=setup)
-    count = 0
-    with contextlib.suppress(EOFError, ConnectionError, KeyboardInterrupt):
-        if not _wait_until_needed(link):
-            return
-        _open_witness(setup.witness)  # the program is still preparing its first calls
-        _initialize(setup)
-        while count != setup.max_tasks and not _is_orphan():
-            activity[0] = Activity.IDLE
+    state = cell.create_memoryview().cast("q")
+    time.sleep(_RETRY_S * _wait_until_needed(link))
+    _open_witness(setup.witness)  # the program is still preparing its first calls
+    if setup.initializer is not None:
+        _initialize(setup.initializer, setup)
+    state[0] = Activity.IDLE
+    with contextlib.suppress(EOFError, ConnectionError):
+        for _ in itertools.islice(itertools.count(), setup.max_tasks):
             with lock:
-                activity[0] = Activity.READING
-                message = queue.recv_bytes()
-                activity[0] = int.from_bytes(message[:NUMBER_BYTES]) or Activity.IDLE
-            if not message:
+                try:
+                    state[0] = Activity.READING
+                    message = queue.recv_bytes()
+                finally:
+                    state[0] = Activity.IDLE
+                state[0] = int.from_bytes(message[:NUMBER_BYTES]) or Activity.IDLE
+            if not message or state[1] or _is_orphan():
                 return
-            link.send_bytes(_answer(message, pickle_values))
+            link.send_bytes(message[:NUMBER_BYTES] + _answer(message, setup))
             del message  # it may be large
-            count += 1
-        activity[0] = Activity.IDLE
 
 
-def run(task: Task) -> Reply:
+def run(task: Task) -> object:
     """Run a task in one of loky's processes, which pickles the reply itself."""
     add_backend_name()
     try:
         return _run(task, _pickle_by_name)[0]
-    except pickle.PicklingError as exc:
-        vars(exc)[FROM_CALL] = True
+    except Exception as exc:
+        if isinstance(exc, pickle.PicklingError):
+            vars(exc)[FROM_CALL] = True
+        if _rejects_own_arguments(exc):
+            return _Pickle(_pickle_by_name(_add_traceback(exc)), load_reply)
         raise
 
 
@@ -219,22 +227,31 @@ def pickle_as_standard(value: object, dill_pickler: Any) -> bytes:
     return pickle.dumps(_Pickle(bytes(dill_pickler.dumps(value)), dill_pickler.loads), pickle.HIGHEST_PROTOCOL)
 
 
-def _wait_until_needed(link: Connection) -> bool:
-    while True:
-        with contextlib.suppress(KeyboardInterrupt):  # the program may catch it, and need this process later
-            return bool(link.recv_bytes())
+def _allow_children() -> None:
+    """Let calls start processes. A daemon still says that it is one, so joblib and others start none."""
+    current: Any = multiprocessing.current_process()
+    if current._config.pop("daemon", False):
+        standard = type(current).daemon
+        type(current).daemon = standard.getter(lambda process: process is current or standard.fget(process))
 
 
-def _initialize(setup: Setup) -> None:
-    if setup.initializer is None:
-        return
+def _wait_until_needed(link: Connection) -> int:
+    """Return the number of processes in a row that have failed to start before this one."""
+    with contextlib.suppress(EOFError, ConnectionError):
+        while True:
+            with contextlib.suppress(KeyboardInterrupt):  # the program may catch it, and need this process later
+                return link.recv_bytes()[0]
+    sys.exit()
+
+
+def _initialize(initializer: Callable[..., object], setup: Setup) -> None:
     try:
-        _call(_open_witness(setup.witness), 0, functools.partial(setup.initializer, *setup.initargs), setup.initargs)
-    except KeyboardInterrupt:
-        raise
+        _call(_open_witness(setup.witness), 0, functools.partial(initializer, *setup.initargs), setup.initargs)
     except BaseException:
+        if setup.is_pool:
+            raise
         logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=True)
-        raise SystemExit(1) from None
+        sys.exit()
     finally:
         _flush()
     main, *others = list_main_namespaces()
@@ -242,23 +259,32 @@ def _initialize(setup: Setup) -> None:
         main.update(namespace)
 
 
-def _answer(message: bytes, pickle_values: Callable[[Any], bytes]) -> bytes:
-    """Return a task's number, followed by the pickle of its reply or of its exception."""
+def _answer(message: bytes, setup: Setup) -> bytes:
+    """Return the pickle of a task's reply or of its exception."""
+    pickle_values = functools.partial(_pickle_values, setup=setup)
     try:
         task = Task(*pickle.loads(memoryview(message)[NUMBER_BYTES:]))  # noqa: S301 -- the program has sent it
         (values, *details), data = _run(task, pickle_values)
         if data is None and _PLAIN.issuperset(map(type, values)):
-            answer = pickle.dumps((values, *details), pickle.HIGHEST_PROTOCOL)
-        else:
-            pickled = _Pickle(data or pickle_values(values))
-            answer = pickle.dumps((pickled, *details), pickle.HIGHEST_PROTOCOL)
-    except BaseException as exc:  # noqa: BLE001 -- as in ProcessPoolExecutor
+            return pickle.dumps((values, *details), pickle.HIGHEST_PROTOCOL)
+        return pickle.dumps((_Pickle(data or pickle_values(values)), *details), pickle.HIGHEST_PROTOCOL)
+    except BaseException as exc:
+        if setup.is_pool and isinstance(exc, SystemExit | KeyboardInterrupt):  # as in the standard class
+            raise
         try:
-            answer = pickle_values(_add_traceback(exc))
+            return pickle_values(_add_traceback(exc))
         except BaseException as other:  # noqa: BLE001 -- a __reduce__ method may raise anything
-            answer = pickle.dumps(_add_traceback(other))
-    _flush()
-    return message[:NUMBER_BYTES] + answer
+            return pickle.dumps(_add_traceback(other))
+    finally:
+        _flush()
+
+
+def _rejects_own_arguments(error: Exception) -> bool:
+    try:
+        inspect.signature(type(error).__init__).bind(error, *error.args)
+    except (TypeError, ValueError):
+        return type(error).__reduce__ in (Exception.__reduce__, OSError.__reduce__)
+    return False
 
 
 def _add_traceback(error: BaseException) -> object:
@@ -365,7 +391,7 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
         raise
 
 
-def _pickle_by_name(values: list[Any]) -> bytes:
+def _pickle_by_name(values: object) -> bytes:
     buffer = io.BytesIO()
     _NamingPickler(buffer, pickle.HIGHEST_PROTOCOL).dump(values)
     return buffer.getvalue()

@@ -17,8 +17,8 @@ from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.bindings import search_libraries
 from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task, pickle_as_standard
-from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome
-from swarm.dropin.lanes.processes import Done, OwnProcesses
+from swarm.dropin.lanes.base import Finish, Group, Outcome
+from swarm.dropin.lanes.processes import Done, ProcessLane
 from swarm.dropin.names import unwrap_partial
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.script import read_script
@@ -39,7 +39,7 @@ _INTERPRETER_START_S: Final = 1.0
 _numbers: Final = itertools.count()
 
 
-class OwnLane(Lane):
+class OwnLane(ProcessLane):
     """The processes that a standard pool would have.
 
     Args:
@@ -52,21 +52,18 @@ class OwnLane(Lane):
     Attributes:
         run_in_loky: joblib's backend sets it.
         uses_loky: The processes are loky's, or those of joblib's other pool, so calls need their ``original``.
-        by_pid: The processes, apart from loky's. Programs reach them through the standard pools' private attributes.
         has_appended: A call has appended to a file.
     """
 
     def __init__(self, processes: Processes, size: int, recorder: Recorder, first: Globals, *, is_pool: bool) -> None:
+        super().__init__(size)
         self.run_in_loky: RunInLoky | None = None
         self.uses_loky = processes.is_loky and not _sets_main_globals(processes.initializer)
         self.has_appended = False
-        self.by_pid: Final[dict[int, Any]] = {}
         self._arguments: Final = processes
-        self._size: Final = size
         self._recorder: Final = recorder
         self._is_pool: Final = is_pool
         self._job: Final = OWN_PREFIX + os.urandom(8).hex()
-        self._processes: OwnProcesses | None = None
         #: The names of the main module that the processes have, or None if they do not import it.
         self._inherited: frozenset[str] | None = None
         if processes.is_fork:
@@ -77,21 +74,8 @@ class OwnLane(Lane):
             first.script = read_script()
 
     @property
-    def size(self) -> int:
-        return self._size
-
-    @property
     def start_s(self) -> float:
         return 0.0 if self._arguments.is_fork else _INTERPRETER_START_S
-
-    def start(self, count: int) -> None:
-        """Create some processes now. They run nothing until they are woken."""
-        self._open().start(count)
-
-    def wake(self) -> None:
-        """Let all processes run their initializer, as those of a standard pool do."""
-        self.start(self._size)
-        self._open().wake()
 
     def list_layers(self, program: Globals) -> Sequence[bytes]:
         """Return the layers with the globals that the calls so far use, and that the processes lack."""
@@ -129,49 +113,29 @@ class OwnLane(Lane):
         if uses_loky and self.run_in_loky is not None:
             _call_when_done(self.run_in_loky(task), functools.partial(self._finish_in_loky, group, finish))
         else:
-            self._open().submit(group.name, task, layers, functools.partial(self._finish, group, finish))
+            self.submit(group.name, task, layers, functools.partial(self._finish, group, finish))
 
     def run_directly(self, function: str, chunk: bytes, done: Done) -> None:
         """Start a pickled chunk that needs no layers, and is not recorded."""
-        self._open().submit(function, Task(chunk, self._recorder.witness), (), done)
+        self.submit(function, Task(chunk, self._recorder.witness), (), done)
 
     def cancel(self, group: Group) -> None:
         """Do nothing, because every group counts as running."""
 
-    def check_open(self) -> None:
-        if self._processes is not None:
-            self._processes.check_open()
-
-    def close(self) -> None:
-        if self._processes is not None:
-            self._processes.close()
-
-    def abort(self) -> None:
-        if self._processes is not None:
-            self._processes.abort()
-
-    def wait(self) -> None:
-        if self._processes is not None:
-            self._processes.wait()
-
-    def _open(self) -> OwnProcesses:
-        if self._processes is None:
-            given = self._arguments
-            setup = Setup(
-                given.initializer,
-                given.initargs,
-                given.max_calls_per_child,
-                self._recorder.witness,
-                self._is_pool,
-                given.dill_pickler,
-            )
-            if self._inherited is None:  # a layer has the initializer, and a fork server might import the main module
-                context = multiprocessing.get_context("spawn")
-                setup = setup._replace(initializer=None, initargs=())
-                self._processes = OwnProcesses(context, self._size, setup, self.by_pid, imports_main=False)
-            else:
-                self._processes = OwnProcesses(given.context, self._size, setup, self.by_pid)
-        return self._processes
+    def _choose_start(self) -> tuple[Any, Setup]:
+        given = self._arguments
+        setup = Setup(
+            given.initializer,
+            given.initargs,
+            given.max_calls_per_child,
+            self._recorder.witness,
+            self._is_pool,
+            given.dill_pickler,
+        )
+        if self._inherited is not None:
+            return given.context, setup
+        # A layer has the initializer, and a fork server might import the main module.
+        return multiprocessing.get_context("spawn"), setup._replace(initializer=None, initargs=(), imports_main=False)
 
     def _pack(self, group: Group, *, uses_loky: bool) -> Any:
         first = group.calls[0]

@@ -1,26 +1,30 @@
-"""The processes of a pool on this machine. They start as those of the standard pools do, and share one queue."""
+"""The processes of a pool on this machine, and the pipes to them.
+
+The standard classes cannot provide these, because a process that dies must fail only its own task. Their processes
+share one pipe for results, which such a process may leave locked or with half of a message.
+"""
 
 from __future__ import annotations
 
+import abc
 import functools
 import itertools
-import multiprocessing.connection
 import multiprocessing.heap
 import multiprocessing.spawn
 import pickle
 import queue
-import select
+import selectors
 import signal
 import threading
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin.guest import own
 from swarm.dropin.guest.own import LAYERS_REQUEST, NUMBER_BYTES, Activity, Reply, Setup, Task
+from swarm.dropin.guest.replies import load_reply
+from swarm.dropin.lanes.base import Lane
 from swarm.dropin.loading import Reference
 from swarm.errors import TaskError
 
@@ -28,10 +32,15 @@ __all__: list[str] = []
 
 #: Gets a task's reply, or its exception.
 Done = Callable[[Reply | BaseException], None]
+_SERVE: Final = Reference("swarm.dropin.guest.own", "serve")
 #: Every system's pipes hold this much, so writing it never blocks.
 _PIPE_BYTES: Final = 8192
 #: The time that idle processes get to exit when their pool is terminated. An initializer may have registered clean-ups.
 _GRACE_S: Final = 0.1
+#: While calls wait, a ``Pool`` gives up once each of its processes has failed to start this many times in a row.
+_MAX_FAILURES: Final = 10
+#: The message of ``ProcessPoolExecutor``.
+_BROKEN: Final = "A process in the process pool was terminated abruptly while the future was running or pending."
 #: The names of the processes that must not import the main module.
 _without_main: Final[set[str]] = set()
 
@@ -44,6 +53,8 @@ class _Child(NamedTuple):
     process: Any
     link: Connection
     cell: Any
+    #: The number of its predecessors in a row that have failed to start.
+    failures: int
 
     @property
     def activity(self) -> int:
@@ -57,203 +68,185 @@ class _Pending(NamedTuple):
     size_bytes: int
 
 
-class OwnProcesses:
-    """Processes that run tasks.
+class ProcessLane(Lane):
+    """A lane of up to ``size`` processes that run tasks from one queue. It has no resources until one has started.
 
-    Args:
-        context: Their ``multiprocessing`` context.
-        size: Their greatest number. Those that ``start`` does not create start when there are tasks for them.
-        setup: See ``Setup``.
-        by_pid: Gets the processes for as long as they exist.
-        imports_main: New interpreters import the main module, as they usually do.
+    Attributes:
+        by_pid: The processes. As in the standard class, those of a ``Pool`` remain here after it has closed.
+        breakage: The reason why the pool can run no more tasks.
     """
 
-    def __init__(
-        self, context: Any, size: int, setup: Setup, by_pid: dict[int, Any], *, imports_main: bool = True
-    ) -> None:
-        self._context: Final = context
+    def __init__(self, size: int) -> None:
+        self.by_pid: Final[dict[int, Any]] = {}
+        self.breakage: str | None = None
         self._size: Final = size
-        self._setup: Final = setup
-        self._by_pid: Final = by_pid
-        self._imports_main: Final = imports_main
-        self._reader, self._writer = context.Pipe(duplex=False)
-        self._queue_lock: Final = context.Lock()
-        #: A message on this makes the receiver look at the children again.
-        self._wakeup_reader, self._wakeup_writer = context.Pipe(duplex=False)
+        self._context: Any = None
         self._numbers: Final = itertools.count(1)
         #: The messages that might block, for the sending thread.
-        self._outbox: Final[queue.SimpleQueue[bytes | None]] = queue.SimpleQueue()
+        self._outbox: Final[queue.Queue[bytes | None]] = queue.Queue()
+        self._receiver: Final = threading.Thread(target=self._receive, name="pool_results", daemon=True)
+        #: Before Python 3.13, a thread counts as ended once Ctrl-C has interrupted its ``join``.
+        self._ended: Final = threading.Event()
         #: Guards the following attributes.
         self._lock: Final = threading.RLock()
         self._children: Final[list[_Child]] = []
         self._pending: Final[dict[int, _Pending]] = {}
         self._pending_bytes = 0
-        self._unsent = 0
-        self._sender: threading.Thread | None = None
-        self._receiver: threading.Thread | None = None
         self._is_closed = False
-        self._error: BrokenProcessPool | None = None
+        self._is_stopped = False
 
-    def start(self, count: int) -> None:
+    @property
+    def size(self) -> int:
+        return self._size
+
+    def check_open(self) -> None:
+        if self.breakage:
+            raise BrokenProcessPool(self.breakage)
+
+    def start(self, count: int, failures: int = 0) -> None:
         """Create processes now, so that forks have the program's present state. They wait for ``wake``."""
         with self._lock:
             while len(self._children) < count and not self._is_closed:
-                self._start_child()
+                self._start_child(failures)
 
-    def wake(self) -> None:
-        """Let the processes run their initializer and their tasks."""
+    def wake(self, count: int | None = None) -> None:
+        """Let all processes, or at least ``count``, run their initializer and their tasks."""
         with self._lock:
-            if self._receiver is None and not self._is_closed:
+            self.start(count or self._size)
+            if self._receiver.ident is None and not self._is_closed:
                 for child in self._children:
-                    _send(child.link, b"\1")
-                self._receiver = threading.Thread(target=self._receive, name="pool_results", daemon=True)
+                    _send(child.link, bytes([child.failures]))
+                threading.Thread(target=self._send_outbox, name="pool_tasks", daemon=True).start()
                 self._receiver.start()
-
-    def check_open(self) -> None:
-        if self._error is not None:
-            raise BrokenProcessPool(*self._error.args)
 
     def submit(self, function: str, task: Task, layers: Sequence[bytes], done: Done) -> None:
         number = next(self._numbers)
         message = number.to_bytes(NUMBER_BYTES) + pickle.dumps(tuple(task), pickle.HIGHEST_PROTOCOL)
         with self._lock:
-            self.check_open()
-            if self._receiver is None or len(self._children) < self._size:
-                self.start(min(self._size, len(self._pending) + 1))
-                self.wake()
+            if self._is_closed:
+                raise BrokenProcessPool(self.breakage) if self.breakage else CancelledError()
+            if self._receiver.ident is None or len(self._children) < self._size:
+                self.wake(min(self._size, len(self._pending) + 1))
             self._pending[number] = _Pending(function, done, layers, len(message))
             self._pending_bytes += len(message)
-            self._enqueue(message)
+            if self._pending_bytes < _PIPE_BYTES and not self._outbox.unfinished_tasks:
+                _send(self._writer, message)
+            else:
+                self._outbox.put(message)
 
     def close(self) -> None:
-        """Let the processes exit. They have no tasks."""
+        """Let the processes exit after the tasks that have been submitted."""
         with self._lock:
             if self._is_closed:
                 return
             self._is_closed = True
-            for child in self._children:
-                if self._receiver is None:
-                    _send(child.link, b"")
-                else:
-                    self._pending_bytes += NUMBER_BYTES
-                    self._enqueue(b"")
-            _send(self._wakeup_writer, b"")
+            for _ in self._children:
+                self._outbox.put(b"")
+            if self._context is not None and self._receiver.ident is None:  # they have run none of the program's code
+                for child in self._children:
+                    child.process.kill()
+                self._receive()
+                self._writer.close()
 
     def abort(self) -> None:
-        """Cancel the tasks, and end the processes."""
+        """Terminate the processes. One that survives the signal starts no further task."""
         with self._lock:
-            may_clean_up = not self._pending and self._setup.initializer is not None
-            deadline = time.monotonic() + (_GRACE_S if may_clean_up else 0)
-            children = list(self._children)
+            if self._is_stopped:  # a second signal would interrupt their handlers
+                return
+            self._is_stopped = True
+            may_clean_up = self._children and not self._pending and self._setup.initializer is not None
+            for child in self._children:
+                child.cell.create_memoryview().cast("q")[1] = True
             self.close()
-        self._fail_all(CancelledError())
-        for child in children:
-            left_s = deadline - time.monotonic()
-            if left_s <= 0 or not multiprocessing.connection.wait([child.process.sentinel], left_s):
-                child.process.terminate()
+        if may_clean_up:
+            self._ended.wait(_GRACE_S)
+        self._fail_all()
+        for child in list(self._children):
+            child.process.terminate()
 
     def wait(self) -> None:
         """Wait until the processes have ended, after ``close`` or ``abort``."""
-        if self._receiver is None:
-            for child in self._children:
-                child.process.join()
-        elif self._receiver is not threading.current_thread():
-            self._receiver.join()
+        if self._context is not None and self._receiver is not threading.current_thread():
+            self._ended.wait()
 
-    def _start_child(self) -> None:
+    @abc.abstractmethod
+    def _choose_start(self) -> tuple[Any, Setup]:
+        """Return the processes' ``multiprocessing`` context and their setup."""
+
+    def _start_child(self, failures: int) -> None:
+        if self._context is None:
+            context, self._setup = self._choose_start()
+            self._reader, self._writer = context.Pipe(duplex=False)
+            self._queue_lock = context.Lock()
+            self._selector = selectors.DefaultSelector()  # epoll and kqueue accept descriptors while a thread waits
+            self._context = context
         link, other_end = self._context.Pipe()
-        cell = multiprocessing.heap.BufferWrapper(NUMBER_BYTES)
-        cell.create_memoryview().cast("q")[0] = Activity.STARTING
-        target: object = own.serve
-        unused = [self._writer, link, *(child.link for child in self._children)]
-        if self._context.get_start_method() != "fork":
-            target = Reference(own.__name__, "serve")
-            unused = []
+        cell = multiprocessing.heap.BufferWrapper(2 * NUMBER_BYTES)
+        cell.create_memoryview()[:] = bytes(2 * NUMBER_BYTES)
+        unused = []
+        if self._context.get_start_method() == "fork":
+            unused = [self._writer, link, *(child.link for child in self._children)]
         arguments = (self._reader, self._queue_lock, other_end, cell, self._setup, unused)
-        process = self._context.Process(target=target, args=arguments, daemon=self._setup.is_pool)
+        process = self._context.Process(target=_SERVE, args=arguments, daemon=self._setup.is_pool)
         if self._setup.is_pool:
             process.name = process.name.replace("Process", "PoolWorker")
-        if not self._imports_main:
-            _skip_main(process.name)
+        if not self._setup.imports_main:
+            _patch_preparation()
+            _without_main.add(process.name)
         with other_end:
             process.start()
-        self._children.append(_Child(process, link, cell))
-        self._by_pid[process.pid] = process
-        if self._receiver is not None:
-            _send(link, b"\1")
-            if self._receiver is not threading.current_thread():
-                _send(self._wakeup_writer, b"")
-
-    def _enqueue(self, message: bytes) -> None:
-        """Write to the processes' queue. A thread does that if it might block."""
-        if self._pending_bytes < _PIPE_BYTES and not self._unsent:
-            _send(self._writer, message)
-            return
-        if self._sender is None:
-            self._sender = threading.Thread(target=self._send_outbox, name="pool_tasks", daemon=True)
-            self._sender.start()
-        self._unsent += 1
-        self._outbox.put(message)
+        child = _Child(process, link, cell, failures)
+        self._children.append(child)
+        self.by_pid[process.pid] = process
+        self._selector.register(link, selectors.EVENT_READ, child)
+        self._selector.register(process.sentinel, selectors.EVENT_READ, child)
+        if self._receiver.ident is not None:
+            _send(link, bytes([failures]))
 
     def _send_outbox(self) -> None:
-        while (message := self._outbox.get()) is not None:
-            _send(self._writer, message)
-            del message  # it may be large
-            with self._lock:
-                self._unsent -= 1
+        with self._writer:
+            while (message := self._outbox.get()) is not None:
+                _send(self._writer, message)
+                del message  # it may be large
+                self._outbox.task_done()
 
     def _receive(self) -> None:
-        try:
-            while True:
-                with self._lock:
-                    children = list(self._children)
-                    if self._is_closed and not children:
-                        return
-                self._serve(children)
-        except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
-            self._break(f"the pool cannot continue: {exc!r}")
-        finally:
-            self._reader.close()  # this ends a write that nobody would read
-            self._outbox.put(None)
+        """Handle the children's messages and exits. Until the pool is closed, there is always a child."""
+        with self._selector, self._reader:  # closing the reader ends a write that nobody would read
+            try:
+                while self._children:
+                    self._handle_events()
+            except BaseException as exc:  # noqa: BLE001 -- no call may be left waiting
+                self._break(f"the pool cannot continue: {exc!r}")
+        self._outbox.put(None)
+        self._fail_all()
+        self._ended.set()
 
-    def _serve(self, children: Sequence[_Child]) -> None:
-        """Handle the messages of some children, until one of them has ended or there is a new one."""
-        links = {child.link.fileno(): child for child in children}
-        sentinels = {child.process.sentinel: child for child in children}
-        poller = select.poll()
-        for descriptor in (*links, *sentinels, self._wakeup_reader.fileno()):
-            poller.register(descriptor, select.POLLIN)
-        while True:
-            for descriptor, _ in poller.poll():
-                if descriptor in sentinels:
-                    self._reap(sentinels[descriptor])
-                    return
-                if descriptor not in links:
-                    self._wakeup_reader.recv_bytes()
-                    return
-                if not self._read(links[descriptor]):
-                    poller.unregister(descriptor)
+    def _handle_events(self) -> None:
+        for key, _ in self._selector.select():
+            if key.fileobj is not key.data.link:
+                self._reap(key.data)
+                return  # the other events may be that child's
+            self._read(key.data)
 
-    def _read(self, child: _Child) -> bool:
-        """Handle a child's next message. Return False if there will be none."""
+    def _read(self, child: _Child) -> None:
         try:
             message = memoryview(child.link.recv_bytes())
         except (EOFError, OSError):
-            return False
+            self._close_link(child)
+            return
         number = int.from_bytes(message[:NUMBER_BYTES])
-        if number == LAYERS_REQUEST:
-            if pending := self._pending.get(child.activity):
-                _send(child.link, pickle.dumps(pending.layers[int.from_bytes(message[NUMBER_BYTES:]) :]))
-            return True
-        try:
-            outcome = pickle.loads(message[NUMBER_BYTES:])  # noqa: S301 -- it is from the program's own process
-        except BaseException as exc:  # noqa: BLE001 -- the program's classes may raise anything
-            outcome = BrokenProcessPool(f"the result cannot be unpickled: {exc!r}")
-            outcome.__cause__ = exc
-        self._finish(number, outcome)
-        return True
+        if number != LAYERS_REQUEST:
+            self._answer(number, load_reply(message[NUMBER_BYTES:]))
+        elif pending := self._pending.get(child.activity):
+            _send(child.link, pickle.dumps(pending.layers[int.from_bytes(message[NUMBER_BYTES:]) :]))
 
-    def _finish(self, number: int, outcome: Reply | BaseException) -> None:
+    def _close_link(self, child: _Child) -> None:
+        with self._lock:  # a new child may get the same descriptor
+            self._selector.unregister(child.link)
+            child.link.close()
+
+    def _answer(self, number: int, outcome: Reply | BaseException) -> None:
         with self._lock:
             pending = self._pending.pop(number, None)
             if pending is None:
@@ -263,41 +256,47 @@ class OwnProcesses:
 
     def _reap(self, child: _Child) -> None:
         """Replace a process that has ended, and fail its task if it had one."""
-        while child.link.poll() and self._read(child):
-            pass
+        while not child.link.closed:
+            if child.link.poll():
+                self._read(child)
+            else:
+                self._close_link(child)
+        self._selector.unregister(child.process.sentinel)
         child.process.join()
-        code = child.process.exitcode
-        activity = child.activity
+        code = child.process.exitcode or 0  # another thread may have reaped it
         with self._lock:
+            breakage = self._find_breakage(child, code)
             self._children.remove(child)
-            self._by_pid.pop(child.process.pid, None)
-            child.link.close()
-            if self._is_closed:
-                return
-        # A process that exits, as after Ctrl-C, releases the lock of the queue. One that is killed cannot.
-        # Programs terminate an executor's processes in order to stop all of its calls.
-        if activity == Activity.STARTING:
-            self._break("a process of the pool has ended while it started, or in its initializer")
-        elif (activity == Activity.READING and code < 0) or (code == -signal.SIGTERM and not self._setup.is_pool):
-            self._break(f"a process of the pool was killed by signal {-code}")
-        else:
-            has_retired = self._setup.max_tasks is not None and self._setup.is_pool
-            self.start(self._size if has_retired else min(self._size, len(self._pending)))
-            if pending := self._pending.get(activity):
-                ending = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
-                self._finish(activity, ProcessDied(pending.function, "", "crashed", f"its process {ending}"))
+            if not (self._is_closed and self._setup.is_pool):
+                del self.by_pid[child.process.pid]
+            if breakage is None:
+                has_failed = child.activity == Activity.STARTING and self._pending
+                self.start(len(self._children) + 1, min(child.failures + 1, _MAX_FAILURES) if has_failed else 0)
+        if breakage is not None:
+            self._break(breakage)
+        elif pending := self._pending.get(child.activity):
+            ending = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+            self._answer(child.activity, ProcessDied(pending.function, "", "crashed", f"its process {ending}"))
 
-    def _break(self, message: str) -> None:
-        with self._lock:
-            self._error = BrokenProcessPool(message)
-            self._is_closed = True
-            for child in self._children:
-                child.process.terminate()
-        self._fail_all(self._error)
+    def _find_breakage(self, child: _Child, code: int) -> str | None:
+        """Return the reason why the pool cannot continue after a process has ended."""
+        if child.activity == Activity.READING:  # it has not released the lock of the queue
+            return _BROKEN
+        if not self._setup.is_pool:
+            # Programs terminate an executor's processes in order to stop all of its calls.
+            return _BROKEN if child.activity == Activity.STARTING or code == -signal.SIGTERM else None
+        if all(one.activity == Activity.STARTING and one.failures == _MAX_FAILURES for one in self._children):
+            return "a process of the pool has ended while it started, or in its initializer"
+        return None
 
-    def _fail_all(self, error: BaseException) -> None:
+    def _break(self, reason: str) -> None:
+        if not self._is_stopped:
+            self.breakage = reason
+            self.abort()
+
+    def _fail_all(self) -> None:
         for number in list(self._pending):
-            self._finish(number, error)
+            self._answer(number, BrokenProcessPool(self.breakage) if self.breakage else CancelledError())
 
 
 def _send(connection: Connection, message: bytes) -> None:
@@ -307,14 +306,9 @@ def _send(connection: Connection, message: bytes) -> None:
         pass
 
 
-def _skip_main(name: str) -> None:
-    """Keep a new interpreter from importing the main module, which would create the pool again."""
-    _patch_preparation()
-    _without_main.add(name)
-
-
 @functools.cache
 def _patch_preparation() -> None:
+    """Keep some new interpreters from importing the main module, which would create the pool again."""
     get_data = multiprocessing.spawn.get_preparation_data
 
     def get_own_data(name: str) -> dict[str, Any]:

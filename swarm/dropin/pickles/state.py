@@ -679,6 +679,7 @@ def _list_imports(code: CodeType, namespace: Mapping[str, Any]) -> Iterator[str]
 
 def _find_main_line() -> int:
     """Return the line of the main module that is running."""
-    frame = sys._current_frames().get(threading.main_thread().ident or 0)
-    lines = [line for one, line in traceback.walk_stack(frame) if one.f_globals is vars(sys.modules[MAIN])]
+    # A variable with this frame would form a cycle, which would keep the pool and its processes alive.
+    stack = traceback.walk_stack(sys._current_frames().get(threading.main_thread().ident or 0))
+    lines = [line for one, line in stack if one.f_globals is vars(sys.modules[MAIN])]
     return lines[-1] if lines else 0

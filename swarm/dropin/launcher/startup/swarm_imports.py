@@ -27,10 +27,18 @@ LATE_MODULES = (
     "swarm.dropin.launcher.proxy",
     "swarm.dropin.launcher.replacing",
     "swarm.dropin.other_pools",
+    "swarm.functions.exceptions",
     "swarm.model",
     "swarm.pool.swarms",
 )
 _PRIVATE = "swarm._private"
+#: The statements that run ``install`` in another interpreter.
+_INSTALL = """import importlib.util, sys
+if "swarm" not in sys.modules and "swarm._private" not in sys.modules:
+    spec = importlib.util.spec_from_file_location("swarm_imports", {file!r})
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    module.install({runtime!r}, {directory!r})"""
 _packages: set[str] = set()
 
 
@@ -38,12 +46,36 @@ def install(runtime: str, directory: str) -> None:
     """Make ``swarm`` importable from a runtime directory. ``directory`` is the one with the program's own modules."""
     _packages.update({name.partition(".")[0] for name in os.listdir(runtime)} - {"swarm"})
     private = sys.modules[_PRIVATE] = ModuleType(_PRIVATE)
-    vars(private).update(__path__=[runtime], directory=directory)
+    installer = _INSTALL.format(file=__file__, runtime=runtime, directory=directory)
+    vars(private).update(__path__=[runtime], installer=installer)
     sys.meta_path.insert(0, _Finder(runtime))
     if shadowed := _list_shadowed(directory):
         _load_everything(directory, shadowed)
-    else:
-        importlib.import_module("swarm")
+    _install_in_children()
+
+
+def _install_in_children() -> None:
+    spawn = importlib.import_module("multiprocessing.spawn")
+    get_data = spawn.get_preparation_data
+
+    def get_own_data(name: str) -> object:
+        data = get_data(name)
+        return data | {"sys_path": _SearchPath(data["sys_path"])}
+
+    vars(spawn)["get_preparation_data"] = get_own_data
+
+
+class _SearchPath(list[str]):
+    """The ``sys.path`` of a new interpreter. Loading it runs ``install``, before the main module can import ``swarm``.
+
+    ``multiprocessing`` pickles it, or puts its ``repr`` on the command line of the fork server.
+    """
+
+    def __repr__(self) -> str:
+        return f"exec({sys.modules[_PRIVATE].installer!r}, {{}}) or {list(self)!r}"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return eval, (repr(self), {})
 
 
 def has_module(directory: str, name: str) -> bool:
