@@ -137,8 +137,8 @@ class Indexes:
         """Return an answer of these indexes from the cache, or compute it, and store it if it is final."""
         variables = {name: value for name, value in os.environ.items() if name.startswith("UV_")}
         file = get_cache_file("locks", [key, self._settings, variables])
-        with contextlib.suppress(OSError, msgspec.DecodeError):
-            return msgspec.json.decode(file.read_bytes(), type=kind)
+        if (cached := read_cache_file(file, kind)) is not None:
+            return cached
         value = compute()
         if is_final(value):
             write_cache_file(file, value)
@@ -149,6 +149,12 @@ def get_cache_file(section: str, key: object) -> Path:
     home = get_xdg_home("cache")
     digest = hashlib.sha256(json.dumps(key, sort_keys=True).encode()).hexdigest()
     return home / "task-swarm" / section / f"{digest}.json"
+
+
+def read_cache_file(file: Path, kind: type[T]) -> T | None:
+    with contextlib.suppress(OSError, msgspec.DecodeError):
+        return msgspec.json.decode(file.read_bytes(), type=kind)
+    return None
 
 
 def write_cache_file(file: Path, value: object) -> None:

@@ -107,6 +107,10 @@ class Stored(NamedTuple):
             return read_file(self.source, self.offset, self.entry.size_bytes)
         return _read_range(self.source, self.offset, self.entry.size_bytes)
 
+    def read_start(self, max_bytes: int) -> bytes:
+        entry = msgspec.structs.replace(self.entry, size_bytes=min(self.entry.size_bytes, max_bytes))
+        return b"".join(self._replace(entry=entry).read())
+
     def write_to(self, archive: IO[bytes]) -> None:
         archive.write(self.entry.encode())
         if self.entry.size_bytes:

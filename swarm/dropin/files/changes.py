@@ -19,8 +19,6 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from msgspec.structs import replace
-
 from swarm.content.file_archive import (
     MAX_CHANGES,
     Action,
@@ -336,7 +334,7 @@ class Changes:
             self.doubts[Doubt.OPEN_FILE] = entry.path
         if entry.action is Action.APPEND and not entry.old_size_bytes:
             header, _, rows = next(change.read(), b"").partition(b"\n")
-            if header and rows and _read_start(present).startswith(header + b"\n"):
+            if header and rows and present.read_start(_START_BYTES).startswith(header + b"\n"):
                 self.doubts[Doubt.HEADER] = entry.path
 
     def _note_repetition(self, entry: Entry, *, is_harmless: bool) -> None:
@@ -413,9 +411,9 @@ def _check_kind(change: Stored) -> str | None:
         entry = version.entry
         if entry.action is Action.UNSUPPORTED:
             return "it is a link or a special file"
-        if entry.action in _WITH_CONTENT and is_program(_read_start(version)):
+        if entry.action in _WITH_CONTENT and is_program(version.read_start(_START_BYTES)):
             return EXECUTABLE
-        if version is not change and entry.action is Action.FILE and has_private_key(_read_start(version)):
+        if version is not change and entry.action is Action.FILE and has_private_key(version.read_start(_START_BYTES)):
             return KEY
         if entry.action in _WITH_CONTENT and _is_marked_executable(entry):
             return EXECUTABLE
@@ -430,11 +428,6 @@ def _is_marked_executable(entry: Entry) -> bool:
     with contextlib.suppress(OSError), tempfile.TemporaryFile(prefix=STAGING_PREFIX, dir=directory) as probe:
         return not os.fstat(probe.fileno()).st_mode & stat.S_IXUSR
     return True
-
-
-def _read_start(stored: Stored) -> bytes:
-    entry = replace(stored.entry, size_bytes=min(stored.entry.size_bytes, _START_BYTES))
-    return b"".join(stored._replace(entry=entry).read())
 
 
 def _add_to_digest(pieces: Iterable[bytes], update: Callable[[bytes], None]) -> Iterator[bytes]:

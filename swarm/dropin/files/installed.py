@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import gzip
 import importlib.util
 import os
@@ -17,7 +16,7 @@ from typing import IO, TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-from swarm.code.indexes import get_cache_file, write_cache_file
+from swarm.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.code.installed import Installed, Package
 from swarm.code.packing import Project
 from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
@@ -151,7 +150,7 @@ def _upload_packages(installed: Installed, client: Client, job: JobId, notify: _
 
 def _find_uploaded(files: Mapping[Package, Path], client: Client, job: JobId) -> dict[Package, _Packed]:
     """Return the packages that have not changed since their upload, and that the root still has."""
-    parts = {package: part for package, file in files.items() if (part := _recall(file)) is not None}
+    parts = {package: part for package, file in files.items() if (part := read_cache_file(file, _Packed)) is not None}
     links = [link for part in parts.values() for link in part.links]
     if not links:
         return {}
@@ -175,12 +174,6 @@ def _find_cache_file(package: Package) -> Path:
         for path, one in statuses
     ]
     return get_cache_file("installed", stamps)
-
-
-def _recall(file: Path) -> _Packed | None:
-    with contextlib.suppress(OSError, msgspec.DecodeError):
-        return msgspec.json.decode(file.read_bytes(), type=_Packed)
-    return None
 
 
 def _upload_package(package: Package, client: Client, job: JobId) -> _Packed:

@@ -40,14 +40,14 @@ def is_read_only(path: str, layout: Layout) -> bool:
     """Apply ``Layout.is_read_only`` to all spellings of a path. Some disks ignore case."""
     for named in layout.read_only:
         start = "/".join(path.split("/")[: named.count("/") + 1])
-        if start != named and fold(start) == fold(named) and _is_respelled(start):
+        if start != named and fold(start) == fold(named) and is_misspelled(start):
             path = named + path.removeprefix(start)
     return layout.is_read_only(path)
 
 
-def _is_respelled(path: str) -> bool:
+def is_misspelled(path: str) -> bool:
     """Return whether a path exists under another spelling. Inodes do not tell, because FUSE numbers each spelling."""
-    if not os.path.exists(path):
+    if not os.path.lexists(path):
         return False
     for part in (Path(path), *Path(path).parents[:-1]):
         with contextlib.suppress(PermissionError):

@@ -119,14 +119,6 @@ def _ignores_spelling(path: str) -> bool:
     return sys.platform == "darwin" or (name != name.swapcase() and os.path.exists(f"{directory}/{name.swapcase()}"))
 
 
-def is_misspelled(path: str) -> bool:
-    """Return whether a path exists only because its disk ignores case or Unicode normalization."""
-    with contextlib.suppress(OSError):
-        parts = (Path(path), *Path(path).parents[:-1])
-        return os.path.lexists(path) and any(part.name not in os.listdir(part.parent) for part in parts)
-    return False
-
-
 def _list_empty(directory: str) -> Iterator[str]:
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for entry in itertools.islice(entries, _MAX_EXAMINED):

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from swarm.code.indexes import get_cache_file, write_cache_file
+from swarm.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.content.cid import LEAF_BYTES, Link, raw_cid
 from swarm.content.file_archive import Stored, build_leaves
 from swarm.content.manifest import ContentRef
@@ -76,7 +76,7 @@ class Snapshot:
         self.decisions: Final[dict[str, Decision]] = {}
         self._runs: Final[list[tuple[_Run, _Blocks]]] = []
         file = get_cache_file("snapshots", [_CACHE_FORMAT, *roots])
-        cached = _read_cache(file)
+        cached = read_cache_file(file, dict[str, _Blocks]) or {}
         current = {}
         done_bytes = 0
         known = list_secrets()
@@ -176,10 +176,3 @@ def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes
     """Yield a run's part of the archive. A large file keeps its leaves if only its name or time changes."""
     sent = (file for index, file in enumerate(run) if index not in decisions or decisions[index].is_sent)
     return build_leaves(Stored(stamp.build_entry(path), path) for path, stamp in sent)
-
-
-def _read_cache(file: Path) -> dict[str, _Blocks]:
-    try:
-        return msgspec.json.decode(file.read_bytes(), type=dict[str, _Blocks])
-    except (OSError, msgspec.DecodeError):
-        return {}

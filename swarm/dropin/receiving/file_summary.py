@@ -5,8 +5,10 @@ from __future__ import annotations
 import collections
 import contextlib
 import enum
+import functools
 import math
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Iterable, Mapping
@@ -14,7 +16,6 @@ from pathlib import Path
 from typing import Final
 
 from swarm.dropin.files.kept import KeptFiles
-from swarm.dropin.files.tracked import is_tracked
 from swarm.dropin.notices import MAX_LISTED, NOTICES
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
@@ -24,6 +25,7 @@ __all__: list[str] = []
 _LIST_NAME: Final = "summary.txt"
 #: A notebook never ends, so it names a few more files after this time, and for each map.
 _NOTICE_INTERVAL_S: Final = 60.0
+_GIT_TIMEOUT_S: Final = 30.0
 
 
 class Section(enum.StrEnum):
@@ -72,7 +74,7 @@ class Summary:
         return bool(self._lines[Section.UNSHARED] or self._lines[Section.REFUSED])
 
     def add_replaced(self, paths: Iterable[str]) -> None:
-        self.add(Section.TRACKED, dict.fromkeys(filter(is_tracked, paths)))
+        self.add(Section.TRACKED, dict.fromkeys(filter(_is_tracked, paths)))
         if _is_interactive() and (self._kept.replaced_count or self._kept.set_aside_count):
             NOTICES.add(
                 f"Files that are replaced or set aside are kept for up to a week in:\n  {self.show_directory()}"
@@ -136,3 +138,25 @@ class Summary:
 
 def _is_interactive() -> bool:
     return hasattr(sys, "ps1")
+
+
+def _is_tracked(path: str) -> bool:
+    for top in Path(path).parents:
+        if os.path.exists(top / ".git"):
+            index = top / ".git/index"
+            version = index.stat().st_mtime_ns if os.path.exists(index) else 0
+            return os.fsencode(Path(path).relative_to(top)) in _list_tracked(top, version)
+    return False
+
+
+@functools.lru_cache(maxsize=16)
+def _list_tracked(top: Path, _version: int) -> frozenset[bytes]:
+    """Run Git at the top of a work tree. Further down, a worker could have written a bare repository with commands."""
+    command = ["git", "--git-dir=.git", "-c", "core.fsmonitor=", "ls-files", "-z"]
+    try:
+        done = subprocess.run(
+            command, cwd=top, stdin=subprocess.DEVNULL, capture_output=True, timeout=_GIT_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return frozenset()
+    return frozenset(done.stdout.split(b"\0"))

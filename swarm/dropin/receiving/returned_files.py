@@ -15,8 +15,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec.structs import replace
-
 from swarm.api.results import Result
 from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
@@ -26,8 +24,7 @@ from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin import reasons
 from swarm.dropin.files.changes import Changes, Doubt, Written, check_count
 from swarm.dropin.files.kept import KeptFiles
-from swarm.dropin.files.returned_paths import READ_ONLY
-from swarm.dropin.files.rules import is_misspelled
+from swarm.dropin.files.returned_paths import READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
@@ -157,7 +154,7 @@ class Returned:
             if change.entry.action is not Action.UNSHARED:
                 self._changes[change.entry.call].append(change)
             elif not self._unshared:  # a task has one such entry
-                self._unshared.extend(_read_names(change))
+                self._unshared.extend(os.fsdecode(change.read_start(_MAX_NAMES_BYTES)).split("\0"))
         check_count(itertools.chain.from_iterable(self._changes.values()))
 
     def _apply(self, stored: Sequence[Stored], author: Author) -> None:
@@ -233,11 +230,6 @@ def _list_observed(result: Result) -> list[str]:
     report = read_environment(result)
     names = [name for kind, name in (report.observations if report else ()) if kind == Kind.WRITTEN]
     return [os.path.expanduser(name) for name in names if not name.startswith(TEMPORARY) and "\0" not in name]
-
-
-def _read_names(change: Stored) -> list[str]:
-    entry = replace(change.entry, size_bytes=min(change.entry.size_bytes, _MAX_NAMES_BYTES))
-    return os.fsdecode(b"".join(change._replace(entry=entry).read())).split("\0")
 
 
 def _keep_deleted(top: str) -> None:

@@ -12,13 +12,12 @@ from typing import Final
 
 from swarm.content.file_uses import NO_INPUT_KEY, SCRIPT_KEY, Use, build_key
 from swarm.dropin.resuming.records import Record, Witnessed
+from swarm.privacy.names import is_environment
 
 __all__: list[str] = []
 
 #: A search of the working directory ends after this many entries. It begins with the nearest ones.
 _MAX_SEARCHED: Final = 50_000
-#: A directory that has one of these is an environment. Its packages are compared by their versions.
-_ENVIRONMENT_MARKS: Final = frozenset({b"conda-meta", b"pyvenv.cfg"})
 #: Editors and file managers leave these beside the files that the user changes.
 _LITTER_SUFFIXES: Final = (b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
 #: Code is compared in another way, and a pipe may write a log after the program has ended.
@@ -101,7 +100,7 @@ def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:
         entries = list(os.scandir(directory))
     except OSError:
         return []
-    if any(entry.name in _ENVIRONMENT_MARKS for entry in entries):
+    if is_environment(os.fsdecode(directory)):  # its packages are compared by their versions
         return []
     return [
         entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(_UNSEARCHED_SUFFIXES))

@@ -200,4 +200,4 @@ def _read_copy(outcomes: Outcomes, index: int) -> _Copy:
 
 
 def _outline_file(change: Stored) -> Outline:
-    return outline_data(next(change.read(), b"")[:MAX_TEXT_BYTES], change.entry.size_bytes)
+    return outline_data(change.read_start(MAX_TEXT_BYTES), change.entry.size_bytes)
