@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import itertools
 import pickle
@@ -13,14 +14,16 @@ from typing import Any, Final
 
 import psutil
 
-from swarm.client import Client
-from swarm.dropin.launcher.budget import Budget
+from swarm.client import Client, Receipt
 from swarm.dropin.launcher.progress import Progress
 from swarm.dropin.launcher.proxy import Reply, send
 from swarm.dropin.launcher.summary import JobTotals
+from swarm.errors import ApiError
+from swarm.eth.amounts import show_wei
 from swarm.jobs.runner import cancel_job
-from swarm.model import JobId
+from swarm.model import JobId, RefusalCode, Status
 from swarm.pool import connections
+from swarm.wire import NewTask
 
 __all__: list[str] = []
 
@@ -55,8 +58,7 @@ class Broker:
         return self._progress.is_terminal
 
     def report_calls(self, job: JobId, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:
-        self._progress.set_calls(job, finished, total)
-        self._progress.note_demand(job, unfinished, processes)
+        self._progress.set_calls(job, finished, total, unfinished=unfinished, processes=processes)
 
     def finish(self) -> JobTotals:
         return self._progress.finish()
@@ -120,3 +122,32 @@ class Broker:
             self._open_jobs.pop(args[0], None)
             self._budget.end_job(client, args[0])
             self._progress.end_job(args[0])
+
+
+class Budget:
+    """The budget of a whole program. The root applies a budget to each job, but each of the program's pools has one.
+
+    Failed and cancelled tasks count until their job ends.
+    """
+
+    def __init__(self, limit_wei: int | None) -> None:
+        self._limit_wei: Final = limit_wei
+        self._rewards_wei: Final[collections.Counter[JobId]] = collections.Counter()
+        self._lock: Final = threading.Lock()
+
+    def submit(self, client: Client, tasks: Sequence[NewTask], job: JobId) -> Receipt:
+        """Submit tasks, or raise ``ApiError`` if they exceed the budget."""
+        added_wei = sum(int(task.reward_wei) for task in tasks)
+        with self._lock:
+            if self._limit_wei is not None and self._rewards_wei.total() + added_wei > self._limit_wei:
+                message = f"the program's tasks exceed its --budget of {show_wei(self._limit_wei)}"
+                raise ApiError(code=RefusalCode.BUDGET_EXCEEDED, message=message)
+            self._rewards_wei[job] += added_wei
+        return client.submit(tasks, job=job)
+
+    def end_job(self, client: Client, job: JobId) -> None:
+        if self._limit_wei is not None:
+            payable = (task for task in client.tasks(job=job) if task.status not in (Status.FAILED, Status.CANCELLED))
+            rewards_wei = sum(int(task.reward_wei) for task in payable)
+            with self._lock:
+                self._rewards_wei[job] = rewards_wei

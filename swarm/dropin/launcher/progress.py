@@ -68,16 +68,13 @@ class Progress:
             if worker := result.worker if result.manifest is None else result.manifest.worker:
                 self._workers.add(worker)
 
-    def set_calls(self, job: JobId, finished: int, total: int | None) -> None:
-        with self._lock:
-            self._calls[job] = (finished, total)
-
     def set_preparations(self, job: JobId, preparations: Sequence[PreparationView]) -> None:
         with self._lock:
             self._preparations[job] = preparations
 
-    def note_demand(self, job: JobId, unfinished: int, processes: int) -> None:
+    def set_calls(self, job: JobId, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:
         with self._lock:
+            self._calls[job] = (finished, total)
             self._demand[job] = unfinished
             self._peak_calls = max(self._peak_calls, sum(self._demand.values()))
             self._processes = min(self._processes, processes)

@@ -30,7 +30,7 @@ def summarize(*demands, call_s=4.0, is_local=False, is_resumed=False, own=None, 
     progress.is_local = is_local
     work = {}
     for job, (calls, processes) in enumerate(demands):
-        progress.note_demand(job, calls, processes)
+        progress.set_calls(job, 0, calls, unfinished=calls, processes=processes)
         progress.add_result(job, Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
         work[job] = Work(calls, calls * call_s, call_s)
     return describe_run(

@@ -9,7 +9,7 @@ import pytest
 
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.job.swarms import OtherMachines
-from swarm.dropin.launcher.budget import Budget
+from swarm.dropin.launcher.broker import Budget
 from swarm.dropin.options import parse_options
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.placement import Placement
