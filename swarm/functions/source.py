@@ -123,6 +123,14 @@ def list_assigned(nodes: Iterable[ast.AST]) -> set[str]:
     return names
 
 
+def walk_code(code: CodeType) -> Iterator[CodeType]:
+    """Yield some code, and that of all functions and classes within it."""
+    yield code
+    for constant in code.co_consts:
+        if type(constant) is CodeType:
+            yield from walk_code(constant)
+
+
 def _list_read(code: CodeType, namespace: Mapping[str, Any]) -> set[str]:
     """Return the globals that some code reads, including through the other functions of its module."""
     names: set[str] = set()

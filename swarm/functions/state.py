@@ -18,6 +18,7 @@ from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
 from swarm.content.locations import name_module
+from swarm.functions.source import walk_code
 
 __all__: list[str] = []
 
@@ -68,8 +69,7 @@ def stamp_globals(keys: Iterable[str], scripts: Mapping[str, Mapping[str, Any]])
 
 
 def _list_names(code: CodeType) -> set[str]:
-    nested = (constant for constant in code.co_consts if isinstance(constant, CodeType))
-    return set(code.co_names).union(*map(_list_names, nested))
+    return {name for one in walk_code(code) for name in one.co_names}
 
 
 def _describe(value: Any, depth: int) -> Iterator[object]:

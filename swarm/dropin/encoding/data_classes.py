@@ -17,11 +17,12 @@ import math
 import re
 import typing
 from collections.abc import Iterator
-from types import CodeType, FunctionType, GenericAlias, MemberDescriptorType
+from types import FunctionType, GenericAlias, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
 from swarm.content.call_values import name_type
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.functions.source import walk_code
 
 __all__: list[str] = []
 
@@ -100,17 +101,10 @@ def _list_functions(member: Any) -> list[Any]:
     return [member.__func__ if type(member) in (classmethod, staticmethod) else member]
 
 
-def _list_code(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if type(constant) is CodeType:
-            yield from _list_code(constant)
-
-
 def _list_uses(function: FunctionType) -> Iterator[_Use]:
     """Yield each operation on a name, except for formatting with a constant."""
     first_argument = function.__code__.co_varnames[: min(1, function.__code__.co_argcount)]
-    for code in _list_code(function.__code__):
+    for code in walk_code(function.__code__):
         for previous, step in itertools.pairwise(dis.get_instructions(code)):
             if step.opcode in dis.hasname and not (previous.opname == "LOAD_CONST" and step.argval == "format"):
                 # Some instructions load two variables.

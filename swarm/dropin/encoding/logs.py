@@ -97,7 +97,7 @@ def emit_record(line: bytes, selects: Callable[[bool], bool]) -> None:
     except (ValueError, TypeError, RecursionError, msgspec.ValidationError) as exc:
         raise MalformedInput("a log record is invalid") from exc
     record = logging.makeLogRecord({key: value for key, value in fields.items() if key not in _OWN_FIELDS})
-    verdict = _apply_filters(None if is_filtered else origin, record)
+    verdict: object = bool(is_filtered) or origin is None or origin.filter(record)
     if logger is None or not verdict:
         return
     if isinstance(verdict, logging.LogRecord):  # since Python 3.12, a filter can replace the record
@@ -106,10 +106,6 @@ def emit_record(line: bytes, selects: Callable[[bool], bool]) -> None:
         is_shown = _writes_to_terminal(handler)
         if record.levelno >= handler.level and selects(is_shown):
             handler.handle(_escape_record(record) if is_shown else record)
-
-
-def _apply_filters(logger: logging.Logger | None, record: logging.LogRecord) -> object:
-    return logger is None or logger.filter(record)
 
 
 def _escape_record(record: logging.LogRecord) -> logging.LogRecord:

@@ -209,8 +209,8 @@ def _split_sparse(value: Any) -> list[object]:
 def _build_sparse(kind: Any, rows: int, columns: int, *arrays: Any) -> object:
     """Build a sparse array, after checking the indices that SciPy's compiled code would trust."""
     numpy = sys.modules["numpy"]
-    if {type(rows), type(columns)} != {int} or any(type(one) is not numpy.ndarray or one.ndim != 1 for one in arrays):
-        raise ValueError("a sparse array has invalid parts")
+    _require_types([rows, columns], int)
+    _require(all(type(one) is numpy.ndarray and one.ndim == 1 for one in arrays), "a sparse array has invalid parts")
     data, first, second = (array.copy() for array in arrays)
     if data.dtype.kind not in "biufc" or not {first.dtype, second.dtype} <= {numpy.dtype("i4"), numpy.dtype("i8")}:
         raise ValueError("a sparse array has an invalid dtype")
@@ -224,8 +224,7 @@ def _build_sparse(kind: Any, rows: int, columns: int, *arrays: Any) -> object:
         return built
     _check_indices(first, columns if kind.__name__.startswith("csr") else rows)
     _check_indices(second, len(data) + 1)
-    if (second[1:] < second[:-1]).any():
-        raise ValueError("a sparse array has decreasing offsets")
+    _require((second[1:] >= second[:-1]).all(), "a sparse array has decreasing offsets")
     built = kind((data, first, second), shape=(rows, columns))
     if is_wide:
         built.indices = built.indices.astype("i8")

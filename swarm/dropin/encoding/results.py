@@ -240,8 +240,8 @@ class _Packer:
             except Rejection as rejection:
                 if isinstance(rejection, TooLarge) or conversion is None:
                     raise
-                return (yield from self._walk_converted(value, conversion))
-            return self._add("value", "=", value)
+            else:
+                return self._add("value", "=", value)
         if kind is type and classes.NUMERIC_CLASSES.fullmatch(name_type(value)):
             return self._add("type", "==", value.__module__, value.__qualname__)
         if "numpy" in sys.modules and isinstance(value, sys.modules["numpy"].dtype):

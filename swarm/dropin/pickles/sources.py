@@ -17,6 +17,7 @@ from swarm.dropin.encoding.pickling import is_definition
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.uses import get_namespace
 from swarm.dropin.resuming.runs import STARTED_NS
+from swarm.functions.source import walk_code
 
 __all__: list[str] = []
 
@@ -63,12 +64,10 @@ def _list_defined(values: Iterable[object]) -> Iterator[FunctionType]:
 
 def _has_code(source: bytes, file: str, expected: set[CodeType]) -> bool:
     try:
-        pending = [compile(source, file, "exec", dont_inherit=True)]
+        code = compile(source, file, "exec", dont_inherit=True)
     except (SyntaxError, ValueError):
         return False
-    for code in pending:
-        pending += (constant for constant in code.co_consts if isinstance(constant, CodeType))
-    return {*map(_describe, expected)} <= {*map(_describe, pending)}
+    return {*map(_describe, expected)} <= {*map(_describe, walk_code(code))}
 
 
 def _describe(code: CodeType) -> tuple[object, ...]:
