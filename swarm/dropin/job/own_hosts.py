@@ -53,10 +53,7 @@ class OwnHosts(OtherMachines):
         return super().connect(resources)
 
     def wait_for_processes(self, run: Run) -> int:
-        while not self._count(run, self._labels).workers:
-            self._hub.check()
-            run.closed.sleep(_CHECK_INTERVAL_S)
-        self._run = run
+        self._wait_for_workers(run)
         if self._hub.check().are_all_in_place:
             self._use_only_in_place()
         return super().wait_for_processes(run)
@@ -96,8 +93,10 @@ class OwnHosts(OtherMachines):
         return super().find_route(name, state, run)
 
     def _wait_for_workers(self, run: Run) -> KindSupport:
-        self.wait_for_processes(run)  # the first one has been lost again
-        return self._count(run, self._labels)
+        while not (support := self._count(run, self._labels)).workers:
+            self._hub.check()
+            run.closed.sleep(_CHECK_INTERVAL_S)
+        return support
 
     def _collect(self, modules: Sequence[str]) -> Project:
         project = super()._collect(modules)

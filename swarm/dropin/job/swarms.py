@@ -22,7 +22,7 @@ from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
-from swarm.content.layout import LAYOUT_LABEL, Layout
+from swarm.content.layout import LAYOUT_LABEL
 from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
@@ -224,8 +224,7 @@ class OtherMachines(SharedSwarm):
             ConfigurationError: The operator does not allow sent code, or the workers that accept it are unsuitable.
         """
         self._run = run
-        labels = (*self.job_options.labels, *self._labels)
-        support = self._count(run, labels, trusted=self.job_options.trusted_only)
+        support = self._count_suitable(run)
         if not support.workers:
             support = self._wait_for_workers(run)
         self._record_workers(support, functools.partial(self._succession.count_workers, run.client))
@@ -259,10 +258,7 @@ class OtherMachines(SharedSwarm):
                 hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
                 "or run this program with a version of Python that the workers have",
             )
-        if (
-            self.layout.shared
-            and not (support := self._count(run, (*labels, *self._labels), trusted=is_trusted)).workers
-        ):
+        if self.layout.shared and not (support := self._count_suitable(run)).workers:
             raise UnsuitableWorkers(
                 "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
@@ -366,17 +362,26 @@ class OtherMachines(SharedSwarm):
         return False
 
     def _collect(self, modules: Sequence[str]) -> Project:
-        copying = Copying.NEVER if self.is_in_place else self._copying
-        project = _collect(modules, self.layout, copying, is_in_place=self.is_in_place)
-        return attrs.evolve(project, trusts_workers=self._trusts_workers)
+        script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
+        try:
+            project = collect_project(
+                [Location(name, "") for name in modules],
+                (),
+                script if script.is_file() else None,
+                functools.partial(is_shared, self.layout),
+                is_in_place=self.is_in_place,
+                copying=Copying.NEVER if self.is_in_place else self._copying,
+            )
+        except OSError as exc:
+            raise ConfigurationError(f"the code cannot be read: {exc}") from exc
+        return attrs.evolve(project.add_layout(adapt_to_workers(self.layout)), trusts_workers=self._trusts_workers)
 
     def _prepare(self, run: Run, project: Project) -> Project:
         """Upload the packages that travel as they are installed, if a worker can run compiled files."""
         machine = describe_machine()
         if machine is None or not (project.installed or project.list_compiled()):
             return project
-        labels = (*self.job_options.labels, *self._labels, machine.label)
-        support = self._count(run, labels, trusted=self.job_options.trusted_only)
+        support = self._count_suitable(run, machine.label)
         if project.installed and not support.serves_installed:
             raise UnsuitableWorkers(
                 f"the root is too old to pass on installed files ({_name_compiled(project)})",
@@ -397,6 +402,11 @@ class OtherMachines(SharedSwarm):
     def poll(self) -> None:
         if self._relay is not None and not self.is_sharing:  # the output of a call that is taken back would repeat
             self._relay.poll()
+
+    def _count_suitable(self, run: Run, *labels: str) -> KindSupport:
+        return self._count(
+            run, (*self.job_options.labels, *self._labels, *labels), trusted=self.job_options.trusted_only
+        )
 
     def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
         support = self._succession.count_workers(run.client, labels, trusted=trusted)
@@ -506,20 +516,3 @@ def _name_compiled(project: Project) -> str:
     installed = project.installed
     names = [one.name for one in installed.environments] + [one.name for one in installed.distributions]
     return list_names(sorted(names or (path.name for path in project.list_compiled())))
-
-
-def _collect(modules: Sequence[str], layout: Layout, copying: Copying, *, is_in_place: bool) -> Project:
-    script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
-    locations = [Location(name, "") for name in modules]
-    try:
-        project = collect_project(
-            locations,
-            (),
-            script if script.is_file() else None,
-            functools.partial(is_shared, layout),
-            is_in_place=is_in_place,
-            copying=copying,
-        )
-    except OSError as exc:
-        raise ConfigurationError(f"the code cannot be read: {exc}") from exc
-    return project.add_layout(adapt_to_workers(layout))
