@@ -10,7 +10,6 @@ import json
 import re
 import sys
 import tarfile
-import tempfile
 import zipfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -246,10 +245,10 @@ def _pack(members: dict[str, Path], path: Path) -> None:
 
 
 def _pack_sandbox(path: Path) -> None:
-    with tarfile.open(path, "w:gz") as archive, tempfile.TemporaryDirectory() as directory:
+    with tarfile.open(path, "w:gz") as archive:
         for name, sha256 in _SANDBOX_PACKAGES.items():
-            download(f"{_SANDBOX_CHANNEL}/{name}", sha256, Path(directory, name))
-            with zipfile.ZipFile(Path(directory, name)) as package:
+            download(f"{_SANDBOX_CHANNEL}/{name}", sha256, path.with_name(name))
+            with zipfile.ZipFile(path.with_name(name)) as package:
                 data = zstd.decompress(package.read(f"pkg-{name.removesuffix('.conda')}.tar.zst"))
             with tarfile.open(fileobj=io.BytesIO(data)) as files:
                 for member in filter(lambda member: _SANDBOX_FILES.fullmatch(member.name), files.getmembers()):

@@ -87,7 +87,6 @@ class Setup:
         self._supplies: Final = supplies
         self._on_installing: Final = on_installing
         self._cache = ""
-        self._cache_id = ""
 
     async def is_shared(self) -> bool:
         """Return whether the host sees the program's paths and environment."""
@@ -127,11 +126,10 @@ class Setup:
             hint = f"install Python {program.version} there, or set XDG_CACHE_HOME to a disk that allows programs"
             raise HostError(f"the Python in {self._cache} does not start", hint=hint)
         peer_archive = archives.describe_peer(program.version, platform)
-        plan = Plan(self._build_command(python, parts), peer_archive=peer_archive)
-        try:
-            return plan._replace(sandbox=await self._find_sandbox(platform))
-        except _NoSandbox as exc:
-            return plan._replace(sandbox_problem=str(exc))
+        sandbox, problem = await self._find_sandbox(platform)
+        return Plan(
+            self._build_command(python, parts), sandbox=sandbox, sandbox_problem=problem, peer_archive=peer_archive
+        )
 
     async def _read_platform(self) -> Platform:
         _, output = await self._shell.run(_DESCRIBE_SYSTEM)
@@ -150,32 +148,35 @@ class Setup:
                 return output.rpartition("\n")[2]
         return None
 
-    async def _find_sandbox(self, platform: Platform) -> str:
-        """Prefer the host's own bubblewrap, because Ubuntu lets only that one create namespaces."""
+    async def _find_sandbox(self, platform: Platform) -> tuple[str | None, str]:
+        """Return the path of bubblewrap, or else None and the reason."""
         status, output = await self._shell.run(f"bwrap {_CHECK_SANDBOX} && command -v bwrap")
-        if status == 0:
-            return output.rpartition("\n")[2]
+        if status == 0:  # Ubuntu lets only its own copy create namespaces
+            return output.rpartition("\n")[2], ""
         archive = archives.describe_sandbox(platform)
         if archive is None:
-            raise _NoSandbox("it lacks bubblewrap 0.8 or user namespaces")
+            return None, "it lacks bubblewrap 0.8 or user namespaces"
         try:
             await self._supplies.build(archive)
         except HostError as exc:
-            raise _NoSandbox(f"it lacks bubblewrap, and {exc}") from None
+            return None, f"it lacks bubblewrap, and {exc}"
         await self._install([archive], is_quiet=True)
         path = f"{self._cache}/{archive.name}/bin/bwrap"
         status, _ = await self._shell.run(f"{shlex.quote(path)} {_CHECK_SANDBOX}")
         if status:
-            raise _NoSandbox("it does not allow user namespaces")
-        return path
+            return None, "it does not allow user namespaces"
+        return path, ""
 
     def _build_command(self, python: str, parts: Sequence[Archive]) -> str:
         path = [f"{self._cache}/{archive.name}" for archive in parts]
         return shlex.join([python, "-I", "-S", "-c", f"import sys; sys.path += {path!a}; {_AGENT}"])
 
     async def _install(self, wanted: Sequence[Archive], *, is_quiet: bool = False) -> None:
-        await self._open_cache()
-        async with self._supplies.locks[self._cache_id]:
+        status, output = await self._shell.run(_OPEN_CACHE)
+        if status:
+            raise _describe_write_error("its cache", output)
+        cache_id, _, self._cache = output.rpartition("\n")
+        async with self._supplies.locks[cache_id]:
             # Touching a directory postpones its expiry.
             test = '[ -d "$cache/$one" ] && touch "$cache/$one" || echo "$one"'
             _, output = await self._shell.run(f"for one in {' '.join(one.name for one in wanted)}; do {test}; done")
@@ -187,13 +188,6 @@ class Setup:
             for archive, path in zip(missing, paths, strict=True):
                 await self._send(archive, path)
 
-    async def _open_cache(self) -> None:
-        if not self._cache:
-            status, output = await self._shell.run(_OPEN_CACHE)
-            if status:
-                raise _describe_write_error("its cache", output)
-            self._cache_id, _, self._cache = output.rpartition("\n")
-
     async def _send(self, archive: Archive, path: Path) -> None:
         try:
             await self._shell.send_file(path)
@@ -204,10 +198,6 @@ class Setup:
         status, output = await self._shell.run(_UNPACK.format(name=archive.name))
         if status:
             raise _describe_write_error(self._cache, output)
-
-
-class _NoSandbox(Exception):
-    """A host cannot isolate calls."""
 
 
 def _describe_write_error(directory: str, output: str) -> HostError:

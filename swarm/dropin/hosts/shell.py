@@ -135,8 +135,7 @@ class Shell:
 
     async def hand_over(self, command: str) -> None:
         """Replace the shell with a program, and wait until that has printed the lines in ``SWARM_GREETING``."""
-        async with self._lock:
-            await self._exchange(f'export SWARM_GREETING="$(answer 0)"; exec {command} 2>&3 3>&-')
+        await self.run(f'export SWARM_GREETING="$(answer 0)"; exec {command} 2>&3 3>&-')
 
     async def close(self) -> None:
         """End the command. One whose shell has not started would not notice that its input has closed."""
