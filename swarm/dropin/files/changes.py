@@ -106,6 +106,7 @@ class Changes:
         self._all: Final = changes
         #: The digest of each file when it was checked. It must be the same when the file is replaced.
         self._digest_present: Final = functools.cache(digest_file)
+        self._list_open_files: Final = functools.cache(list_open_files)
         #: The former path of each file that the call has moved.
         self._sources: Final[dict[str, str]] = {}
         if len({(one.entry.raw_path, one.entry.action is Action.DELETE) for one in changes}) < len(changes):
@@ -330,7 +331,7 @@ class Changes:
             return
         status = os.stat(entry.path)
         is_replaced = entry.action is Action.FILE or status.st_nlink > 1
-        if is_replaced and status[1:3] in self._open_files:
+        if is_replaced and status[1:3] in self._list_open_files():
             self.doubts[Doubt.OPEN_FILE] = entry.path
         if entry.action is Action.APPEND and not entry.old_size_bytes:
             header, _, rows = next(change.read(), b"").partition(b"\n")
@@ -367,10 +368,6 @@ class Changes:
             return None
         self._sources[change.entry.path] = source
         return source
-
-    @functools.cached_property
-    def _open_files(self) -> set[tuple[float, ...]]:
-        return list_open_files()
 
     def _set_aside(self, changes: Sequence[Stored]) -> None:
         for change in changes:

@@ -11,7 +11,7 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import msgspec
@@ -19,13 +19,13 @@ import msgspec
 from swarm.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.code.installed import Installed, Package
 from swarm.code.packing import Project
-from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
+from swarm.content.cid import Link, link_leaves
 from swarm.content.file_archive import MAX_MEMBERS, read_file
 from swarm.content.installed import MAX_MOUNTS, Entry, Installation, Kind, is_mountable
 from swarm.content.layout import Layout, find_root
 from swarm.content.machines import Machine, describe_machine, find_glibc
 from swarm.content.trees import MAX_INPUT_BYTES, measure_member
-from swarm.dropin.files.uploads import upload_leaves
+from swarm.dropin.files.uploads import upload_file, upload_leaves
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
@@ -182,16 +182,8 @@ def _upload_package(package: Package, client: Client, job: JobId) -> _Packed:
         with gzip.GzipFile("", "wb", _COMPRESSION_LEVEL, file, mtime=0) as member:
             for path in _add_bytecode(package.paths):
                 _write_entry(path, member, packed)
-        file.seek(0)
-        packed.leaves = [(raw_cid(leaf), len(leaf)) for leaf in _read_leaves(file)]
-
-        def read_missing(missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
-            file.seek(0)
-            for (cid, _), leaf in zip(packed.leaves, _read_leaves(file), strict=True):
-                if cid in missing:
-                    yield cid, leaf
-
-        upload_leaves(client, job, packed.links, read_missing, lambda *_: None)
+        _, links = upload_file(client, job, file)
+    packed.leaves = [(link.cid, link.size_bytes) for link in links]
     return packed
 
 
@@ -225,10 +217,6 @@ def _write_entry(path: str, member: gzip.GzipFile, packed: _Packed) -> None:
         for piece in pieces:
             packed.glibc = max(packed.glibc, find_glibc(piece))
             member.write(piece)
-
-
-def _read_leaves(file: IO[bytes]) -> Iterator[bytes]:
-    return iter(lambda: file.read(LEAF_BYTES), b"")
 
 
 def _require_none(missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:

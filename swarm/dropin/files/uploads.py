@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from swarm.content.cid import LEAF_BYTES, Link, link_leaves, raw_cid
 from swarm.content.manifest import ContentRef
@@ -25,17 +26,21 @@ def upload_pickle(client: Client, job: JobId, data: bytes) -> ContentRef:
     """Upload a pickle, with the same blocks as ``Client.upload_input``."""
     if not MAX_COPIED_BYTES < len(data) <= MAX_INPUT_BYTES:  # the client rejects one that is too large
         return client.upload_input(job, data)
-    offsets = {}
-    leaves = []
-    for offset in range(0, len(data), LEAF_BYTES):
-        leaf = data[offset : offset + LEAF_BYTES]
-        leaves.append(Link(raw_cid(leaf), len(leaf)))
-        offsets[leaves[-1].cid] = offset
+    return upload_file(client, job, io.BytesIO(data))[0]
+
+
+def upload_file(client: Client, job: JobId, file: IO[bytes]) -> tuple[ContentRef, list[Link]]:
+    """Upload all of an open file, and return its reference and its leaves."""
+    file.seek(0)
+    links = [Link(raw_cid(leaf), len(leaf)) for leaf in iter(lambda: file.read(LEAF_BYTES), b"")]
+    offsets = {link.cid: index * LEAF_BYTES for index, link in enumerate(links)}
 
     def read_missing(missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
-        return ((cid, data[offset : offset + LEAF_BYTES]) for cid, offset in offsets.items() if cid in missing)
+        for cid in sorted(missing, key=offsets.__getitem__):
+            file.seek(offsets[cid])
+            yield cid, file.read(LEAF_BYTES)
 
-    return upload_leaves(client, job, leaves, read_missing, lambda *_: None)
+    return upload_leaves(client, job, links, read_missing, lambda *_: None), links
 
 
 def upload_archive(client: Client, job: JobId, leaves: Sequence[bytes]) -> ContentRef:

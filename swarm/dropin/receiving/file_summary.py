@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import enum
 import functools
 import math
@@ -125,15 +124,14 @@ class Summary:
         """Extend the list at once, because the program may be killed."""
         if not lines:
             return
-        was_complete = self._is_list_complete
-        self._is_list_complete = False
-        with contextlib.suppress(OSError):  # a full disk must not fail the call
+        try:
             path = os.path.join(self._kept.directory, _LIST_NAME)
             with open(path, "a", encoding="utf-8", errors="backslashreplace") as file:
                 heading = "" if section is self._last_saved else f"{section}:"
                 file.write(format_list(heading, lines, len(lines)).lstrip("\n") + "\n")
             self._last_saved = section
-            self._is_list_complete = was_complete
+        except OSError:  # a full disk must not fail the call
+            self._is_list_complete = False
 
 
 def _is_interactive() -> bool:

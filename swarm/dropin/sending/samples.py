@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import attrs
 import msgspec
 
-from swarm.content.file_archive import Action, Stored
+from swarm.content.file_archive import Action
 from swarm.content.layout import find_root
 from swarm.dropin.calls import Call
 from swarm.dropin.checking.differences import Comparison, Difference, Run
@@ -195,9 +195,8 @@ def _read_copy(outcomes: Outcomes, index: int) -> _Copy:
         raise UnsupportedValue(str(value)) if is_unreturnable(value) else _Inconclusive
     changes = outcomes.list_files(index)
     whole = [change for change in changes if change.entry.action is Action.FILE]
-    files = {change.entry.path: _outline_file(change) for change in whole[:_MAX_FILES]}
+    files = {
+        change.entry.path: outline_data(change.read_start(MAX_TEXT_BYTES), change.entry.size_bytes)
+        for change in whole[:_MAX_FILES]
+    }
     return _Copy(outline_value(value), files, {change.entry.path for change in changes}, outcomes.took_s or 0.0)
-
-
-def _outline_file(change: Stored) -> Outline:
-    return outline_data(change.read_start(MAX_TEXT_BYTES), change.entry.size_bytes)
