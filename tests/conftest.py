@@ -22,7 +22,7 @@ from hypothesis.internal.conjecture import providers
 
 from swarm.privacy import known
 from tests.postgres import Postgres, postgres_cluster
-from tests.tiers import is_long, may_have_tests
+from tests.tiers import is_exhaustive, is_long, may_have_tests
 from tests.unsynced import skip_ledger_syncs
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
@@ -115,9 +115,9 @@ def pytest_pycollect_makeitem(
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Skip the files that have no test of the selected tier."""
     tier = config.getoption("markexpr")
-    if tier in ("long", "not long") and collection_path.match("test_*.py"):
+    if tier in ("not long", "long", "long and not exhaustive", "exhaustive") and collection_path.match("test_*.py"):
         file = str(collection_path.relative_to(config.rootpath))
-        return None if may_have_tests(file, long=tier == "long") else True
+        return None if may_have_tests(file, long=tier != "not long") else True
     return None
 
 
@@ -127,7 +127,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     is_first_variant = variant is None or not any(variant.indices.values())
     if is_long(item.nodeid, variant.params if variant else {}, is_first_variant=is_first_variant):
         item.add_marker("long")
-    if item.get_closest_marker("long") and not may_have_tests(item.nodeid.partition("::")[0], long=True):
+    if not item.get_closest_marker("long"):
+        return
+    if is_exhaustive(item.nodeid):
+        item.add_marker("exhaustive")
+    if not may_have_tests(item.nodeid.partition("::")[0], long=True):
         raise pytest.UsageError(f"the long tier would not collect {item.nodeid}; see may_have_tests in tests/tiers.py")
 
 

@@ -1,4 +1,4 @@
-"""The rules that divide the tests between ``scripts/test`` and ``scripts/test --long``.
+"""The rules that divide the tests between ``scripts/test``, and its ``--long`` and ``--exhaustive`` runs.
 
 Each entry is a directory, a file or a test, written as for pytest's command line. A single test can also be marked with
 ``pytest.mark.long``. The tiers are selected with ``-m``, so a test that is named on the command line always runs.
@@ -7,6 +7,7 @@ Each entry is a directory, a file or a test, written as for pytest's command lin
 from __future__ import annotations
 
 import functools
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -215,6 +216,93 @@ SAMPLED: Final = (
 
 #: Tests of PostgreSQL's dialect and locks. Elsewhere, that variant of the ``database`` fixture is long.
 ON_POSTGRESQL: Final = ("tests/rendezvous/ledger/cluster", "tests/rendezvous/ledger/db")
+
+#: Long tests that CI leaves to ``--exhaustive``, because they repeat another test's rule or check a development tool.
+EXHAUSTIVE: Final = (
+    "tests/acceptance/test_bench.py",
+    "tests/acceptance/test_leftovers.py::test_killed_run_leaves_no_processes",
+    "tests/acceptance/test_new_option.py",
+    "tests/project/test_in_venv.py::test_every_script_prints_its_help",
+    "tests/simulation/test_simulation.py::test_a_planted_bug_is_found_within_100_seeds",
+    "tests/simulation/test_simulation.py::test_explicit_size_is_respected",
+    # The default tier has the first variant, or a smaller one.
+    "tests/acceptance/test_child_processes.py::test_worker_survives_hanging_calls_and_sigterm_leaves_no_process",
+    "tests/acceptance/test_closing.py::test_files_are_intact_and_no_thread_remains",
+    "tests/project/test_in_venv.py::test_missing_environment_prints_setup_hint",
+    "tests/project/test_in_venv.py::test_script_restarts_in_inactive_environment",
+    "tests/rendezvous/policy/crawler/test_fields.py",
+    # Another end-to-end test in the same file has the feature.
+    "tests/acceptance/test_embed.py::test_embedded_worker_example_counts_words",
+    "tests/acceptance/test_files.py::test_random_operations_survive_a_killed_worker",
+    "tests/acceptance/test_local_retry.py::test_retry_prints_the_command_that_fetches_the_pages",
+    "tests/acceptance/test_two_roots.py::test_swarm_survives_loss_of_one_root",
+    # Simulations or fixed cases check the same rules.
+    "tests/acceptance/test_lab.py::test_jobs_keep_their_processes_and_stay_within_their_shares",
+    "tests/acceptance/test_sites_wishes.py::test_crawl_delay_holds_across_roots_and_worker_crashes",
+    "tests/conformance/test_generated_pagination.py",
+    "tests/conformance/test_generated_verdicts.py",
+    # Statistics of long simulations. The rules behind them have unit tests.
+    "tests/simulation/test_scenarios.py::test_failing_host_stays_rate_limited_and_does_not_slow_others",
+    "tests/simulation/test_scenarios.py::test_lowest_priority_task_does_not_starve",
+)
+
+#: Likewise, the variants whose IDs start with a match of a regular expression. Each test must keep a variant in CI.
+EXHAUSTIVE_VARIANTS: Final = {
+    # Further seeds.
+    "tests/acceptance/test_placement.py::test_output_and_files_are_those_of_python_whatever_happens": "[23]",
+    "tests/conformance/test_crawl_cases.py::test_a_random_finite_site_gives_the_rows_of_a_breadth_first_search": "[^0]",
+    "tests/conformance/test_merged_changes.py::test_a_table_of_changes_always_equals_a_full_export": "[^0]",
+    "tests/simulation/test_long_calls.py": "[12]$",
+    "tests/swarm/dropin/files/test_no_loss.py::test_no_version_of_the_user_is_lost": "[^0]",
+    # PostgreSQL combined with another parameter. SQLite has every variant.
+    "tests/rendezvous/chain/test_gas.py": "postgresql-alice",
+    "tests/rendezvous/ledger/crawler": "postgresql-",
+    "tests/rendezvous/ledger/tasks": "postgresql-",
+    "tests/rendezvous/money/test_checked_calls.py": "postgresql-.*channel",
+    "tests/rendezvous/money/test_paid_refetches.py": "postgresql-.*task",
+    # PostgreSQL for scheduling rules. CI still checks its query plans, the transition table and whole swarms on it.
+    "tests/rendezvous/ledger/crawler/test_crawl.py": "postgresql",
+    "tests/rendezvous/ledger/tasks/test_calls.py": "postgresql",
+    "tests/rendezvous/ledger/tasks/test_renewals.py": "postgresql",
+    "tests/rendezvous/ledger/tasks/test_resources.py": "postgresql",
+    "tests/rendezvous/ledger/tasks/test_tasks.py": "postgresql",
+    # Combinations of releases. CI opens each format on both databases, and resumes every output of formats 3 and 7.
+    "tests/upgrade/test_commands.py": r"format_[2456]-(?!lists-out\.jsonl)",
+    "tests/upgrade/test_formats.py": "postgresql-format_[56]",
+    "tests/upgrade/test_formats.py::test_the_same_command_resumes_a_paused_local_crawl": "format_[3-6]",
+    "tests/upgrade/test_mixed_releases.py": "oldest caller|old root-(?!process_pool)",
+    "tests/upgrade/test_stored_code.py": r"postgresql-0\.3",
+    # The same rule in another setting.
+    "tests/acceptance/test_away.py::test_workers_find_restored_root_and_old_root_exits": "False",
+    "tests/acceptance/test_demo.py::test_interrupted_demo_stops_its_processes": "2-",
+    "tests/acceptance/test_drop_ins.py::test_this_machine_gives_the_same_output": "local swarm-(libraries|groups)",
+    "tests/acceptance/test_drop_ins.py::test_a_part_of_the_differential_suite": "optimized|joblib_forks|indirect",
+    "tests/acceptance/test_export.py": "from-postgresql|submit",
+    "tests/acceptance/test_inputs.py": "s3",
+    "tests/acceptance/test_owner.py::test_the_traffic_cap_holds_in_both_directions": "large-files|failures",
+    "tests/acceptance/test_resuming.py": "clean$|sent$|workers-4",
+    "tests/acceptance/test_rollback.py::test_paid_job_balances_after_a_copied_directory_is_put_back": "task",
+    "tests/acceptance/test_rollback.py::test_paid_job_balances_after_a_copy_without_the_key_is_put_back": "task",
+    "tests/acceptance/test_rollback.py::test_paid_job_balances_after_an_asynchronous_standby_is_promoted": "channel",
+    "tests/acceptance/test_runspider.py": "kill the command",
+    "tests/acceptance/test_successive_pools.py::test_a_sandbox_that_cannot_be_restored_is_replaced": "os",
+    "tests/conformance/test_crawl_cases.py::test_a_trap_ends_after_some_dozens_of_pages_and_is_reported": "/cal",
+    "tests/conformance/test_verdicts.py::test_every_interface_gives_the_same_report": "script|empty|disallowed|page",
+    "tests/simulation/test_faults.py": ".*two attempts",
+    "tests/swarm/api/test_memory.py": "join$",
+    "tests/swarm/dropin/test_launch.py::test_a_reference_is_loaded_by_any_child": "helpers-fork|email-spawn",
+    "tests/swarm/formatting/test_uncaught.py": "(?!message).*-Pool",
+    "tests/swarm/peer/test_fuzz.py": "/ipfs/(id/push|ping)",
+}
+
+
+def is_exhaustive(test_id: str) -> bool:
+    """Return whether CI omits a test of the long tier."""
+    if _is_listed(test_id, EXHAUSTIVE):
+        return True
+    variant = test_id.partition("[")[2].removesuffix("]")
+    patterns = (pattern for entry, pattern in EXHAUSTIVE_VARIANTS.items() if _is_listed(test_id, (entry,)))
+    return any(re.match(pattern, variant) for pattern in patterns)
 
 
 def is_long(test_id: str, parameters: Mapping[str, object], *, is_first_variant: bool = True) -> bool:

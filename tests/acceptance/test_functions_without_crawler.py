@@ -9,6 +9,8 @@ import pytest
 from tests.acceptance.harness import Scene
 from tests.patience import TEST_TIMEOUT_S
 
+pytestmark = pytest.mark.xdist_group("functions_without_crawler")
+
 PROBE = Path(__file__).with_name("crawler_probe")
 SCRIPT = """
 import json, os, pathlib, sys

@@ -12,6 +12,8 @@ from tests.acceptance.harness import PROJECT, command, until
 from tests.preloaded import run
 from tests.terminal import COLUMNS, Terminal, read_screen
 
+pytestmark = pytest.mark.xdist_group("plugin_package")
+
 PACKAGE = PROJECT / "docs" / "examples" / "page-size"
 LOCAL = ("--allow-private", "on", "--rate", "0")
 SUBMIT = ("submit", "http://127.0.0.1:9/", "--kind", "measure")

@@ -17,6 +17,8 @@ from tests.acceptance.harness import Scene
 from tests.recipes import BOOKS, ITEMS, ORDERS, PASSWORD, QUOTES, build_site, read_recipes, read_rows
 from tests.sites import open_site
 
+pytestmark = pytest.mark.xdist_group("recipes")
+
 #: Each recipe's data, and the fields that it extracts.
 EXPECTED = {
     "quotes": (QUOTES, ("author", "text")),

@@ -28,6 +28,8 @@ from tests.acceptance.harness import PROJECT, ChildProcess, Root, Scene, command
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import Page, ReceivedRequest, open_site, redirect, reply
 
+pytestmark = pytest.mark.xdist_group("runspider")
+
 FEATURES = Path(__file__).with_name("spiders") / "features.py"
 PROXIES = FEATURES.with_name("proxies.py")
 DOCS = (PROJECT / "docs/scrapy.md").read_text()

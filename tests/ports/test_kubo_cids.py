@@ -18,6 +18,8 @@ from swarm.storage.ipfs import IpfsUploader
 from tests.kubo import Kubo, find_kubo, running_kubo
 from tests.patience import TEST_TIMEOUT_S
 
+pytestmark = pytest.mark.xdist_group("kubo_cids")
+
 SIZES = [
     0,
     1,

@@ -6,14 +6,24 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import LONG, NOT_LONG, ON_POSTGRESQL, SAMPLED, is_long, may_have_tests
+from tests.tiers import (
+    EXHAUSTIVE,
+    EXHAUSTIVE_VARIANTS,
+    LONG,
+    NOT_LONG,
+    ON_POSTGRESQL,
+    SAMPLED,
+    is_exhaustive,
+    is_long,
+    may_have_tests,
+)
 
 ROOT = Path(__file__).parents[2]
 
 
 def test_every_listed_test_exists() -> None:
     """A renamed test would otherwise change its tier unnoticed."""
-    for entry in (*LONG, *NOT_LONG, *SAMPLED, *ON_POSTGRESQL):
+    for entry in (*LONG, *NOT_LONG, *SAMPLED, *ON_POSTGRESQL, *EXHAUSTIVE, *EXHAUSTIVE_VARIANTS):
         path, _, test = entry.partition("::")
         assert (ROOT / path).exists(), entry
         assert not test or f"def {test.partition('[')[0]}(" in (ROOT / path).read_text(), entry
@@ -32,6 +42,13 @@ def test_every_listed_test_exists() -> None:
 )
 def test_tier_follows_the_rules(test_id: str, parameters: dict[str, str], expected: bool) -> None:
     assert is_long(test_id, parameters) is expected
+
+
+def test_only_matching_variants_leave_ci() -> None:
+    test = "tests/rendezvous/ledger/tasks/test_new.py::test_new"
+    variants = ("", "[postgresql]", "[sqlite-1]", "[postgresql-1]")
+    assert [variant for variant in variants if is_exhaustive(test + variant)] == ["[postgresql-1]"]
+    assert not is_exhaustive("tests/rendezvous/money/test_new.py::test_new[postgresql-1]")
 
 
 def test_only_the_later_variants_of_a_sampled_test_are_long() -> None:

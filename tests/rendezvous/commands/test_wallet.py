@@ -16,6 +16,8 @@ from rendezvous.chain.keystore import keystore_address, make_keystore, parse_key
 from rendezvous.cli import run
 from swarm.errors import ConfigurationError
 
+pytestmark = pytest.mark.xdist_group("wallet")
+
 PASSPHRASE = "correct horse battery staple"
 
 

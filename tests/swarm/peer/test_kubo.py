@@ -29,6 +29,8 @@ from tests.swarm.peer.harness import TAG, TOPIC, announcement, config, connect, 
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import wait_for_rounds
 
+pytestmark = pytest.mark.xdist_group("kubo")
+
 KEY = seed_of("a pre-shared key")
 
 

@@ -44,6 +44,8 @@ from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, address_of, si
 from tests.rendezvous.ledger_harness import ALICE, World, new_task
 from tests.tied import tied
 
+pytestmark = pytest.mark.xdist_group("standby")
+
 #: The writers that are waiting for the standby.
 WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = 'COMMIT'"
 

@@ -37,6 +37,8 @@ from tests.command import Swarm
 from tests.fake_api import WORKER, FakeApi
 from tests.kubo import Kubo, running_kubo
 
+pytestmark = pytest.mark.xdist_group("archive_files")
+
 T = TypeVar("T")
 
 SEED = bytes(range(32))
