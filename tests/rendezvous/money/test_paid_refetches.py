@@ -15,6 +15,7 @@ from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, RemoveWorker, Submit
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.transfer.snapshot import read_jobs
 from rendezvous.money.ops import AdoptVoucher
 from rendezvous.policy.outvotes import MAX_MISREADS, PAUSE_S
 from swarm.content.cid import raw_cid
@@ -124,8 +125,10 @@ def test_job_is_not_deleted_while_an_earlier_fetch_awaits_payment(world: World) 
 def test_cancelled_task_pays_for_the_finished_fetch(world: World, settle: Settle) -> None:
     (task,) = submit(world, settle)
     fetch(world, ALICE)
+    (exported,) = read_jobs(world.reader, now=world.now)
     world.cancel(task)
     assert (rewards(world), spent(world)) == ({ALICE: 1}, 1)
+    assert int(exported.state.job.budget_wei) == 999 * REWARD
 
 
 def test_removed_worker_is_paid_for_its_held_result(world: World) -> None:
