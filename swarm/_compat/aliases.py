@@ -136,6 +136,7 @@ MOVED: Final = {
     "swarm.dropin.lanes.imitation": "swarm.dropin.sending.imitation",
     "swarm.dropin.lanes.inheritance": "swarm.dropin.keys.inheritance",
     "swarm.dropin.lanes.libraries": "swarm.dropin.sending.libraries",
+    "swarm.dropin.pickles.keeper": "swarm.dropin.forks",
     "swarm.dropin.lanes.losses": "swarm.dropin.losses",
     "swarm.dropin.lanes.names": "swarm.dropin.names",
     "swarm.dropin.lanes.output": "swarm.dropin.receiving.output",

@@ -20,6 +20,7 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``encoding``: the forms of values, exceptions, logs and settings, for both sides.
 - ``resuming``: the journal, and the history of the shared files.
 - ``files``: the snapshot, and the application of changes. ``swarm.functions.view`` is the worker's side.
+- ``forks``: the processes that pickle the program's objects for our own purposes.
 - ``loading``: the import of the slow modules while the program runs.
 
 ``swarm python`` loads this package into a program's own environment, so all but its broker may need only the packages

@@ -25,6 +25,7 @@ from swarm.dropin.loading import load
 from swarm.dropin.names import name_function
 from swarm.dropin.options import Options
 from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.library_watch import watch_imports
 from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub
 from swarm.dropin.planning import Planner
 from swarm.dropin.pool import PoolSettings
@@ -250,8 +251,11 @@ class Core:
         is_fork = self._pool.processes.is_fork
         if self.starts_here and is_fork and not self.own.uses_loky:
             self.own.start(self.own.size)
+        is_reforked = self._pool.processes.max_calls_per_child is not None
         if is_fork and self._pool.placement is not Placement.LOCAL_SWARM:
-            self._program.keep()
+            self._program.keep(is_inherited=True, is_reforked=is_reforked)
+        elif self._pool.placement is Placement.BOTH and not self.own.uses_loky:
+            self._program.keep(is_inherited=False, is_reforked=False)
         if self.own.uses_loky:
             return
         if self.starts_here and (is_pool or is_fork):
@@ -455,6 +459,7 @@ def _register_exit_again() -> None:
     finish_first_at_exit()
 
 
+watch_imports()
 finish_first_at_exit()
 atexit.register(_finish_at_exit, has_threads=False)
 os.register_at_fork(after_in_child=_schedulers.clear)

@@ -96,9 +96,18 @@ CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool
 SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})")
 UNPICKLABLE_GLOBAL: Final = Obstacle(USED, "a global that cannot be pickled ({})")
 REDEFINED_CLASS: Final = Obstacle(USED, "a global that cannot be pickled, and refers to a class of earlier calls ({})")
-CHANGED_INITARGS: Final = Obstacle(USED, "arguments for its initializer that have changed since it was created")
+FAILED_PICKLING: Final = Obstacle(
+    USED,
+    "a value whose pickling crashes, hangs or needs too much memory",
+    "To let workers help, create it in the pool's initializer.",
+)
 UNPICKLABLE_INITIALIZER: Final = Obstacle(USED, "an initializer that cannot be pickled ({})")
 CLASS_HOOK: Final = Obstacle(USED, "a class of the main module with its own metaclass or __init_subclass__")
+LIBRARY_CLASS: Final = Obstacle(
+    USED,
+    "a class of the main module that a library builds or registers ({0})",
+    "To let workers help, move {0} to a module, and import it from there.",
+)
 UNCOPIED_ENUM: Final = Obstacle(USED, "an enum whose members cannot be copied ({})")
 REDUCER: Final = Obstacle(USED, "a reducer that is registered with ForkingPickler ({})")
 SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})")

@@ -9,6 +9,7 @@ import math
 import mmap
 import os
 import re
+import resource
 import signal
 import socket
 import sys
@@ -196,6 +197,16 @@ def read_resident_bytes(pid: int, root: str = "") -> int | None:
         with contextlib.suppress(OSError):  # /proc is not mounted
             return int(Path(f"{root}/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return None
+
+
+def make_expendable(max_added_bytes: int) -> None:
+    """Limit this process's growth, to half of the memory at most, and let it end first if memory runs out."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    with contextlib.suppress(OSError, ValueError):  # macOS, or the limit is lower already
+        size_bytes = int(Path("/proc/self/statm").read_bytes().split()[0]) * os.sysconf("SC_PAGE_SIZE")
+        limit_bytes = size_bytes + min(max_added_bytes, read_memory_limit() // 2)
+        resource.setrlimit(resource.RLIMIT_AS, (limit_bytes, limit_bytes))
+        Path("/proc/self/oom_score_adj").write_bytes(b"1000")
 
 
 def lower_priority(niceness: int, *, retries: bool = True) -> None:

@@ -109,6 +109,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     [
         ("alarm", True),
         ("chunk_arguments", True),
+        ("cleared_global", True),
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
@@ -120,7 +121,6 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("optimized", True),
         ("script_classes", True),
         ("stuck_call", True),
-        ("cleared_global", False),
         ("kept_here", False),
         ("library_secret", False),
         ("registered_dialect", False),

@@ -74,7 +74,7 @@ def compute(_):
 
 if {constant} != 9.81:
     physics.G = {constant}
-physics.OPTIONS.update(dpi={option})
+(lambda options: options.update(dpi={option}))(physics.OPTIONS)
 physics.set_precision({setter})
 warnings.simplefilter({filter!r})
 logging.basicConfig(level={level})
@@ -249,3 +249,42 @@ def test_settings_of_a_large_project_are_recorded_later(user):
     first = user.run(LARGE.format(1))
     assert user.run(LARGE.format(1), "--resume").stdout == first.stdout
     assert user.run(LARGE.format(2), "--resume").stdout.startswith("2 ")
+
+
+FRAGILE = """
+import multiprocessing, os, sys, threading
+import numpy
+class Node:
+    def __init__(self, following):
+        self.following = following
+class Editing:
+    def __getstate__(self):
+        self.is_pickled = True
+class Hanging:
+    def __getstate__(self):
+        threading.Event().wait()
+sys.setrecursionlimit(10**6)
+CHAIN = None
+for _ in range(100_000):
+    CHAIN = Node(CHAIN)
+WINDOWS = numpy.lib.stride_tricks.sliding_window_view(numpy.arange(500_000.0), 500)
+EDITING, ARGUMENT, HANGING = Editing(), Editing(), Hanging()
+def edit(): return vars(EDITING), os.getpid()
+def follow(): return bool(CHAIN.following), os.getpid()
+def slide(): return int(WINDOWS[3, 4]), os.getpid()
+def hang(): return bool(HANGING), os.getpid()
+if __name__ == "__main__":
+    for method, function in [("fork", edit), ("spawn", edit), ("fork", follow), ("fork", slide), %s]:
+        with multiprocessing.get_context(method).Pool(1, id, [ARGUMENT if method == "fork" else 0]) as pool:
+            print(*pool.apply(function))
+    assert not vars(EDITING) and not vars(ARGUMENT)
+    assert int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) < 500_000
+"""
+
+
+def test_digesting_globals_cannot_affect_the_program_and_a_failure_prevents_reuse(user):
+    first, second = (user.run(FRAGILE % last, "--resume") for last in ("", '("fork", hang)'))
+    assert (first.returncode, second.returncode) == (0, 0), first.stderr + second.stderr
+    before, after = first.stdout.splitlines(), second.stdout.splitlines()
+    assert [line.split()[0] for line in after] == ["{}", "{}", "True", "7", "True"]
+    assert [line in before for line in after] == [True, True, False, False, False], second.stderr

@@ -52,6 +52,9 @@ _VOLATILE_BYTES: Final = VOLATILE.encode()
 _VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MAX_DIGESTED_BYTES: Final = 10**9
+#: Pickling this many objects of this size can exhaust neither the stack nor the memory.
+_MAX_HARMLESS_OBJECTS: Final = 2000
+_MAX_HARMLESS_BYTES: Final = 100_000
 _MEMMAP_ATTRIBUTES: Final = ("filename", "offset", "mode")
 #: A fork has its own copy of a thread's lock.
 _LOCKS: Final[Mapping[type, Callable[[], object]]] = {
@@ -72,7 +75,11 @@ def _load_cloudpickle() -> Any:
     return module
 
 
-_Base: Any = _load_cloudpickle().Pickler
+_cloudpickle: Final = _load_cloudpickle().cloudpickle
+_Base: Any = _cloudpickle.Pickler
+#: The random ID of each class that has been copied, and the function that gives a class one.
+CLASS_IDS: Final = _cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
+track_class: Final = _cloudpickle._get_or_create_tracker_id
 
 
 def _sort_set(constant: object) -> object:
@@ -147,11 +154,12 @@ class Pickler(_Base):  # type: ignore[misc]
     def dumps(self, value: object) -> bytes:
         return self.dumps_all([value])
 
-    def dumps_all(self, values: Iterable[object], prefix: bytes = b"") -> bytes:
-        """Return a prefix and the pickles of some values. Joining separate pickles would need twice the memory."""
+    def dumps_all(self, values: Iterable[object], prefix: bytes = b"", suffix: bytes = b"") -> bytes:
+        """Return the pickles of some values, between other data. Joining them would need twice the memory."""
         self._buffer.write(prefix)
         for value in values:
             self.dump(value)
+        self._buffer.write(suffix)
         data = self._buffer.getvalue()
         self._buffer.seek(0)
         self._buffer.truncate()
@@ -252,6 +260,34 @@ class _DigestingPickler(DescribingPickler):
         return reduced
 
 
+class _CautiousPickler(_DigestingPickler):
+    """A pickler that raises ``OverflowError`` before it would do anything that ``is_harmless`` rules out."""
+
+    _count = 0
+
+    def persistent_id(self, value: Any) -> int | None:
+        self._count += 1
+        kind = type(value)
+        if self._count > _MAX_HARMLESS_OBJECTS:
+            raise OverflowError
+        if kind is Reduced or issubclass(kind, type):
+            return None
+        if _is_numpy(value, "ndarray") and value.flags.forc and value.dtype.isbuiltin and not value.dtype.hasobject:
+            return 0  # its memory is read in place
+        if str(kind.__module__) not in sys.stdlib_module_names or sys.getsizeof(value) > _MAX_HARMLESS_BYTES:
+            raise OverflowError
+        return None
+
+
+def is_harmless(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bool:
+    """Return whether a value is small, and its pickling runs only the code of the standard library."""
+    try:
+        _CautiousPickler(known, inspect, SimpleNamespace(write=id)).dump(value)
+    except Exception as exc:  # noqa: BLE001 -- after any other error, a second attempt ends at the same point
+        return not isinstance(exc, OverflowError)
+    return True
+
+
 def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None] | None) -> bytes | None:
     """Return a value's digest without keeping its pickle, or None if the value is too large or has no pickle."""
     digest = hashlib.sha256()
@@ -267,6 +303,8 @@ def digest_inherited(value: object, known: Mapping[str, object], inspect: Callab
 
     try:
         _DigestingPickler(known, inspect, SimpleNamespace(write=write)).dump(value)
+    except MemoryError:
+        raise
     except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
         return None
     return digest.digest()

@@ -18,11 +18,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.forks import ForkFailed
 from swarm.dropin.keys.fingerprints import list_imported
 from swarm.dropin.loading import load
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import Variable, list_sites, list_source_files
-from swarm.dropin.pickles.library_values import HEADER, Address, Description, describe_variables
+from swarm.dropin.pickles.library_values import Address, Description, describe_variables
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import read_source
 from swarm.dropin.recorder import digest_value
@@ -103,11 +104,12 @@ def _describe_libraries(
 ) -> list[tuple[tuple[object, ...], Description]] | None:
     """Return the fields and the description of each variable that the program may have set, or None if that fails."""
     try:
-        variables = _list_variables(frozenset(sources.items()), packages, len(sys.modules))
+        named = _list_variables(frozenset(sources.items()), packages, len(sys.modules))
+        variables = named + program.list_changed_variables()
         found = _describe(program, variables, sources)
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
         return None
-    return None if found is None else [(tuple(one), found[one.address]) for one in variables if one.address in found]
+    return [(tuple(one), found[one.address]) for one in variables if one.address in found]
 
 
 @functools.lru_cache(maxsize=8)  # a program may create many pools
@@ -128,7 +130,10 @@ def find_difference(old: Settings, new: Settings, program: Globals) -> str | Non
     used = _select_used({one.module for one in differing}, program.state)
     variables = sorted((one for one in differing if one.module in used), key=str)
     # The statement that named a variable may have been removed, or replaced by one that this search does not find.
-    present = _describe(program, [one for one in variables if one not in after], {}) or {}
+    try:
+        present = _describe(program, [one for one in variables if one not in after], {})
+    except ForkFailed:
+        return f"the setting {variables[0]}"
     changed = load(LIBRARIES).find_differing(variables, _index(before), _index(after) | present)
     return None if changed is None else f"the setting {changed}"
 
@@ -158,16 +163,12 @@ def _load_variables(settings: Settings) -> dict[Variable, Description]:
 
 def _describe(
     program: Globals, variables: Sequence[Variable], sources: Mapping[str, bytes]
-) -> dict[Address, Description] | None:
-    """Return the descriptions of some variables as the own lane has them, or None if that fails."""
+) -> dict[Address, Description]:
+    """Return the descriptions of some variables as the own lane has them, or raise ``ForkFailed``."""
     if not variables:
         return {}
-    describe = functools.partial(describe_variables, [one.address for one in variables])
-    with program.lock:
-        answer = describe() if program.is_released else program.run_as_inherited(describe)
-    if not answer.startswith(HEADER):
-        return None
-    found = pickle.loads(answer.removeprefix(HEADER))  # noqa: S301 -- the program's own
+    found = program.run_as_inherited(functools.partial(describe_variables, [one.address for one in variables]))
+    answer = pickle.dumps(found)
     modules = {
         os.fsencode(module): source for module, source in sorted(sources.items()) if os.fsencode(module) in answer
     }

@@ -107,7 +107,7 @@ class HelperLane(Lane):
 
     @property
     def start_s(self) -> float:
-        return _SENDING_FACTOR * self.program.digest_s
+        return _SENDING_FACTOR * self.program.state.pickling_s
 
     @property
     def abandoned(self) -> int:

@@ -9,35 +9,31 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import pkgutil
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from types import BuiltinFunctionType, FunctionType, ModuleType
+from types import ModuleType
 from typing import Any, Final
 
-from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin import reasons
 from swarm.dropin.encoding.library_options import read_functions
 from swarm.dropin.encoding.loggers import describe_logging
 from swarm.dropin.encoding.pickling import MAIN, Pickler
 from swarm.dropin.encoding.settings import read_settings
+from swarm.dropin.forks import DIGEST_LIMITS
 from swarm.dropin.guest.layers import add_global
 from swarm.dropin.loading import load
-from swarm.dropin.pickles.keeper import Keeper
+from swarm.dropin.pickles.library_sites import Variable
+from swarm.dropin.pickles.library_watch import list_changed
 from swarm.dropin.pickles.script import Script
-from swarm.dropin.pickles.state import Global, State, describe_global
+from swarm.dropin.pickles.snapshot import Global
+from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
 
-_INITIALIZER: Final = "the initializer"
-#: A global of these types can change only by being bound again, which a state does not see.
-_CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
-_DIGEST_BYTES: Final = 32
 _numbers: Final = itertools.count(1)
 
 
@@ -58,7 +54,6 @@ class Globals:
         logging: Its loggers' levels and handlers.
         handlers: Its handlers of signals.
         option_functions: The options of libraries that are functions.
-        digest_s: The time that the digests have taken, which is a measure of the globals' size.
         script: The main module, if the own lane's processes import it again.
     """
 
@@ -74,12 +69,9 @@ class Globals:
         self.handlers: Final = {one: found for one in signal.Signals if callable(found := signal.getsignal(one))}
         self.option_functions: Final = read_functions() if has_options else {}
         self.script: Script | None = None
-        self.digest_s = 0.0
         self.is_released = False
-        self._initializer = initializer
-        self._keeper: Keeper | None = None
-        #: The digests of the globals as the own lane has them. That of the initializer has no key.
-        self._inherited: Final[dict[Global | None, bytes | None]] = {}
+        self._snapshot: Final = self.state.snapshot
+        self._snapshot.initializer = initializer
         self._layers: Final[list[bytes]] = []
         self._measure: tuple[int, ...] = ()
         self._added: Final[set[str]] = set()
@@ -95,60 +87,42 @@ class Globals:
             self.option_functions.clear()
             self._pickler = None
             self._whole = None
-            self._initializer = None
-            if self._keeper is not None:
-                self._keeper.close()
+            self._snapshot.release()
 
-    def keep(self) -> None:
-        """Preserve the present values for comparisons. Call this when the own lane's processes are forked."""
-        self._keeper = Keeper(self._answer)
+    def keep(self, *, is_inherited: bool, is_reforked: bool) -> None:
+        """Preserve the present values. Call this when the own lane's processes are created. See ``Snapshot``."""
+        self._snapshot.is_inherited = is_inherited
+        self._snapshot.is_reforked = is_reforked
+        self._snapshot.keep()
 
     def digest(self) -> None:
         """Give the state the fingerprints of the initializer and of the new globals, as the own lane has them."""
-        started_at = time.thread_time()
-        state = self.state
-        asked: dict[Global | None, str] = {}
+        self.state.digest_globals()
+        if self.script is not None and self._find_diverging(self.state.values):
+            self.state.add_fingerprint("the script", self.script.source)
 
-        def ask(key: Global, value: object) -> None:
-            if self._keeper is not None and not _is_constant(key, value):
-                self._keeper.ask(key)  # it works while this process does
-                asked[key] = describe_global(key, value)
-
-        if self._initializer is not None and _INITIALIZER not in state.fingerprints:
-            if self._keeper is not None:
-                self._keeper.ask(None)
-                asked[None] = _INITIALIZER
-            self._inherited[None] = state.digest_value(_INITIALIZER, self._initializer)
-        state.digest_globals(ask)
-        self.digest_s += time.thread_time() - started_at
-        for key, description in asked.items():
-            if self._keeper is not None and (digest := self._keeper.read_answer()):
-                self._inherited[key] = digest
-                state.fingerprints[description] += digest
-        if self.script is not None and self._find_diverging(state.values):
-            state.add_fingerprint("the script", self.script.source)
-
-    def find_change(self, sent: State, keys: Iterable[Global | None]) -> Obstacle | None:
-        """Describe a global that another state has with another value than the own lane. None is the initializer."""
+    def find_change(self, sent: State) -> Obstacle | None:
+        """Describe a global that another state has with another value than some of the own lane's processes."""
         if name := self._find_diverging(self.state.values | sent.values):
             return reasons.DIVERGING_GLOBAL.about(name)
-        for key in keys:
-            value = self._initializer if key is None else sent.values[key]
-            digest = None if value is None else self._find_inherited(key, value)
-            fingerprint = None if key is None else sent.fingerprints.get(describe_global(key, value))
-            if digest not in (None, fingerprint) and digest != sent.digest_again(key, value):
-                if key is None:
-                    return reasons.CHANGED_INITARGS
-                return reasons.CHANGED_GLOBAL.about(key)
-        return None
+        if self._snapshot.is_reforked:
+            with self.lock:
+                self.state.digest_globals()
+        return reasons.CHANGED_GLOBAL.about(self.state.changed[0]) if self.state.changed else None
 
-    def run_as_inherited(self, function: Callable[[], bytes]) -> bytes:
-        """Call a function in a process that has the state of the own lane's forks, or without those, in this one."""
+    def list_changed_variables(self) -> list[Variable]:
+        """Return the libraries' variables that had changed for the keeper, or without one, that have changed by now."""
         with self.lock:
-            if self._keeper is None:
+            if self._snapshot.keeper is None or self.is_released:
+                return list_changed()
+            return list(self._snapshot.keeper.call(None, list_changed))
+
+    def run_as_inherited(self, function: Callable[[], Any]) -> Any:
+        """Call a function in a branch of the keeper, or without one, in this process. It may raise ``ForkFailed``."""
+        with self.lock:
+            if self._snapshot.keeper is None or self.is_released:
                 return function()
-            self._keeper.ask(function)
-            return self._keeper.read_answer() or b""
+            return self._snapshot.keeper.branch().call(DIGEST_LIMITS, _call, function)
 
     def list_missing(self, inherited: frozenset[str]) -> Sequence[bytes]:
         """Return the layers for processes that have some names of the main module."""
@@ -180,30 +154,6 @@ class Globals:
                     self._layers.append(self._whole.pickle_step(initializer, *initargs))
             return tuple(self._layers)
 
-    def _find_inherited(self, key: Global | None, value: object) -> bytes | None:
-        """Return the digest of a global as the own lane has it, if that is known."""
-        with self.lock:
-            if digest := self._inherited.get(key) or (key and self.state.digests.get(key)):
-                return digest
-            # The digest of a function would include its cache, which is never sent.
-            if self._keeper is None or (key and (_is_constant(key, value) or hasattr(type(value), "cache_info"))):
-                return None
-            self._keeper.ask(key)
-            digest = self._keeper.read_answer()
-        # Some libraries hang in a fork. The own lane could not run their calls either.
-        return digest if digest and len(digest) == _DIGEST_BYTES else None
-
-    def _answer(self, key: Global | Callable[[], bytes] | None) -> bytes | None:
-        if callable(key):
-            return key()
-        if key is None:
-            return self.state.digest_again(None, self._initializer)
-        try:
-            value = pkgutil.resolve_name(f"{key.module}:{key.name}") if key.module in sys.modules else None
-        except AttributeError:  # it was bound later
-            return None
-        return value if value is None else self.state.digest_again(key, value)
-
     def _find_diverging(self, values: Mapping[Global, object]) -> str | None:
         """Return a global that calls use, and that the script may change in code which only the program runs."""
         if self.script is None:
@@ -232,5 +182,5 @@ class Globals:
                 yield self._pickler.dumps((add_global, (key.name, value)))
 
 
-def _is_constant(key: Global, value: object) -> bool:
-    return type(value) in _CONSTANT_TYPES and "." not in key.name
+def _call(_snapshot: object, function: Callable[[], Any]) -> Any:
+    return function()

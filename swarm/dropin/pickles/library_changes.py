@@ -18,6 +18,7 @@ from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.pickles import library_values
 from swarm.dropin.pickles.library_sites import Site, Variable
 from swarm.dropin.pickles.library_values import Address, Description
+from swarm.dropin.pickles.library_watch import list_modules, read_module
 from swarm.formatting.secrets import is_sensitive_name
 from swarm.privacy.known import MIN_SECRET_CHARS
 from swarm.privacy.values import has_suspect_name, is_plain, is_random
@@ -60,6 +61,8 @@ class Change(NamedTuple):
         texts = _list_texts(self.data)
         if any(is_random(text) or not self._is_harmless(text) for text in texts):
             return True
+        if not self.variable.is_named and not self._is_published([*texts, *map(str, self.keys)]):
+            return True  # no statement shows where the text comes from
         has_value = any(value for code, value, _ in pickletools.genops(self.data or b".") if code.name != "PROTO")
         names = [self.variable.setter or "", *self.variable.path, *map(str, self.keys)]
         if texts:
@@ -68,6 +71,11 @@ class Change(NamedTuple):
             names += texts
         return has_value and any(map(_names_secret, names))
 
+    def _is_published(self, texts: Iterable[str]) -> bool:
+        """Return whether the library's own source has some texts in quotes."""
+        source = _read_package(self.variable)
+        return all(f"'{text}'".encode(errors="replace") in source for text in texts if text)
+
     def _is_harmless(self, text: str) -> bool:
         if len(text) < MIN_SECRET_CHARS:
             return True
@@ -75,7 +83,7 @@ class Change(NamedTuple):
 
     def build_step(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return a function and its arguments. They name only the standard library, so any worker can run them."""
-        module, path, setter, _ = self.variable
+        module, path, setter, *_ = self.variable
         value = Reduced(pickle.loads, (self.data,))
         if setter is not None:
             return operator.call, (_refer(module, (setter,)), value)
@@ -88,17 +96,14 @@ class Change(NamedTuple):
         return operator.setitem, (owner, keys[-1], value)
 
 
-def find_changes(variables: Sequence[Variable], read: Callable[[Callable[[], bytes]], bytes]) -> list[Change]:
+def find_changes(variables: Sequence[Variable], read: Callable[[Callable[[], Any]], Any]) -> list[Change]:
     """Compare some variables with their values after an import. ``read`` runs a function where the program has them.
 
     Raises:
-        ComparisonFailed: One of the two processes has given no answer.
+        ComparisonFailed: The new interpreter has given no answer.
     """
     addresses = tuple(dict.fromkeys(variable.address for variable in variables))
-    answer = read(functools.partial(library_values.describe_variables, addresses))
-    if not answer.startswith(library_values.HEADER):
-        raise ComparisonFailed
-    present = pickle.loads(answer.removeprefix(library_values.HEADER))  # noqa: S301 -- the program's own
+    present = read(functools.partial(library_values.describe_variables, addresses))
     return list_changes(variables, tuple(present), present)
 
 
@@ -106,8 +111,10 @@ def list_changes(
     variables: Sequence[Variable], addresses: tuple[Address, ...], present: Mapping[Address, Description]
 ) -> list[Change]:
     """Compare descriptions with those of a new interpreter, which reads some addresses. See ``find_changes``."""
+    # Importing a plugin may change a variable of its package.
+    plugins = dict.fromkeys(module for one in variables if not one.is_named for module in list_modules(one))
     try:
-        imported = _describe_imported(addresses) if addresses else {}
+        imported = _describe_imported(addresses, tuple(plugins)) if addresses else {}
     except (OSError, subprocess.SubprocessError) as exc:
         raise ComparisonFailed from exc
     changes: list[Change] = []
@@ -118,18 +125,18 @@ def list_changes(
 
 
 @functools.lru_cache(maxsize=16)
-def _describe_imported(addresses: tuple[Address, ...]) -> Mapping[Address, Description]:
+def _describe_imported(addresses: tuple[Address, ...], plugins: tuple[str, ...]) -> Mapping[Address, Description]:
     with tempfile.TemporaryFile() as file:
         subprocess.run(
             [sys.executable, "-P", library_values.__file__],
-            input=pickle.dumps((sys.path, addresses, file.fileno())),
+            input=pickle.dumps((sys.path, addresses, plugins, file.fileno())),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             pass_fds=[file.fileno()],
             timeout=_IMPORT_TIMEOUT_S,
             check=True,
         )
-        file.seek(len(library_values.HEADER))
+        file.seek(0)
         descriptions: Mapping[Address, Description] = pickle.load(file)  # noqa: S301 -- that interpreter's
     return descriptions
 
@@ -152,6 +159,11 @@ def _compare(variable: Variable, keys: tuple[Any, ...], old: Description | None,
     # An item that starts as a bare object is chosen on each machine when it is first used, as a display's backend is.
     elif (kind, digest) != (old_kind, old_digest) and not (keys and old_kind == "object"):
         yield Change(variable, keys, data, is_list=kind == old_kind == "list", has_default=any(_list_texts(old_data)))
+
+
+@functools.lru_cache(maxsize=1)
+def _read_package(variable: Variable) -> bytes:
+    return b"".join(map(read_module, list_modules(variable))).replace(b'"', b"'")
 
 
 def _names_secret(name: str) -> bool:

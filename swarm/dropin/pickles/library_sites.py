@@ -19,7 +19,7 @@ from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_values import Address
-from swarm.dropin.pickles.state import is_own
+from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.stores import list_stores, resolve
 from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 
@@ -29,6 +29,7 @@ __all__: list[str] = []
 _EXCLUDED: Final = re.compile(
     r"(_?(asyncio|atexit|builtins|concurrent|decimal|faulthandler|gc|importlib|IPython|joblib|logging|multiprocessing"
     r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)|mpmath\.mp"
+    r"|time\.(altzone|daylight|timezone|tzname)"
     r"|numpy\.(random|set_printoptions|seterr|seterrcall)|pandas\.(options|set_option)|sklearn\.set_config)\b"
 )
 #: A function with such a name is called only in order to change a setting.
@@ -44,12 +45,14 @@ class Variable(NamedTuple):
     Attributes:
         setter: The function that sets it, if the path leads to a function that returns it.
         may_grow: New items of a dictionary count. They could otherwise be those of a cache.
+        is_named: The source shows the statement that sets it. Otherwise, only its value has been found to differ.
     """
 
     module: str
     path: tuple[str, ...]
     setter: str | None = None
     may_grow: bool = True
+    is_named: bool = True
 
     @property
     def address(self) -> Address:
@@ -103,7 +106,7 @@ def find_sites(uses: Iterable[tuple[str, Use]], is_used: Callable[[str], bool]) 
             continue
         if use.action is Action.CALL:
             yield from _list_call_sites(Site(module, use, target, ()), is_used)
-        elif _is_library(target):
+        elif is_library(target):
             yield Site(module, use, target, (_normalize(target),))
         elif is_own(target.module):
             changes.append(Site(module, use, target, ()))
@@ -127,7 +130,7 @@ def _list_call_sites(site: Site, is_used: Callable[[str], bool]) -> Iterator[Sit
     use = site.use
     target = site.target
     name = target.path[-1]
-    if not (_is_library(target) and (_has_setter_name(name) or (use.is_statement and is_used(target.module)))):
+    if not (is_library(target) and (_has_setter_name(name) or (use.is_statement and is_used(target.module)))):
         return
     function = _resolve(target)
     is_repeated = function is abc.ABCMeta.register and site.passes_own_code()  # ``Definitions`` does that
@@ -153,7 +156,7 @@ def _has_setter_name(name: str) -> bool:
 def _add_stores(site: Site) -> Site:
     """Return a call's site with the variables in which it stores its arguments."""
     stores = list_stores(site.use, get_namespace(site.module))
-    kept = [store for store in stores if store.has_argument and _is_library(Variable(*store.address))]
+    kept = [store for store in stores if store.has_argument and is_library(Variable(*store.address))]
     variables = tuple(_normalize(Variable(*store.address)) for store in kept)
     return site._replace(variables=variables, sources=frozenset(name for store in kept for name in store.sources))
 
@@ -175,7 +178,7 @@ def _list_shared(sites: list[Site]) -> Iterator[Site]:
                 holders[id(value)].append(Variable(module, (name,)))
     for site, value in zip(sites, values, strict=True):
         found = holders.get(id(value))
-        if found and all(map(_is_library, found)):
+        if found and all(map(is_library, found)):
             first = min(found, key=lambda one: len(one.module))
             target = first._replace(path=(*first.path, *site.target.path[1:]))
             yield site._replace(target=target, variables=(_normalize(target),))
@@ -187,7 +190,7 @@ def _is_unshared(value: object) -> bool:
     return type(value) in (*SCALAR_TYPES, bytes, tuple) or is_own(str(getattr(kind, "__module__", None)))
 
 
-def _is_library(variable: Variable) -> bool:
+def is_library(variable: Variable) -> bool:
     return variable.module in sys.modules and not is_own(variable.module) and not _EXCLUDED.match(str(variable))
 
 
@@ -233,7 +236,7 @@ def _follow(setter: FunctionType) -> list[Variable]:
 def _list_library_uses(function: FunctionType, namespace: Mapping[str, Any]) -> Iterator[tuple[Variable, Action]]:
     for use in list_function_uses(function.__code__) if "__name__" in namespace else ():
         variable = Variable(*use.locate(namespace))
-        if variable.path and _is_library(variable) and "cache" not in variable.path[-1].lower():
+        if variable.path and is_library(variable) and "cache" not in variable.path[-1].lower():
             yield variable, use.action
 
 

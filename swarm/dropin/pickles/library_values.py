@@ -21,8 +21,6 @@ Address = tuple[str, tuple[str, ...], bool]
 #: A value's type, its digest, its pickle unless that is large or impossible, and the items of a dictionary.
 Description = tuple[str, bytes, bytes | None, "dict[Any, Description] | None"]
 
-#: It tells an answer from the random bytes that stand for a process that has failed.
-HEADER: Final = b"variables:"
 #: The type of a variable whose object does not exist yet.
 NO_OWNER: Final = ""
 _MAX_PICKLE_BYTES: Final = 1_000_000
@@ -32,8 +30,8 @@ _MAX_DEPTH: Final = 4
 _PROTOCOL: Final = 3
 
 
-def describe_variables(addresses: Sequence[Address]) -> bytes:
-    """Return ``HEADER``, and a pickle with the description of each variable that exists."""
+def describe_variables(addresses: Sequence[Address]) -> dict[Address, Description]:
+    """Return the description of each variable that exists."""
     found: dict[Address, Description] = {}
     for address in addresses:
         module, path, is_getter = address
@@ -46,7 +44,7 @@ def describe_variables(addresses: Sequence[Address]) -> bytes:
             else:
                 value = getattr(owner, path[-1])
                 found[address] = _describe(value() if is_getter else value, _MAX_DEPTH)
-    return HEADER + pickle.dumps(found)
+    return found
 
 
 def _describe(value: Any, depth: int) -> Description:
@@ -79,11 +77,14 @@ def _pickle(value: object) -> bytes | None:
 
 def _main() -> None:
     """Import the modules that standard input names, and write their variables' descriptions to a descriptor."""
-    sys.path[:], addresses, descriptor = pickle.load(sys.stdin.buffer)  # noqa: S301 -- the program has written it
+    sys.path[:], addresses, plugins, descriptor = pickle.load(sys.stdin.buffer)  # noqa: S301 -- the program's own
     for module, _, _ in addresses:
         importlib.import_module(module)
+    for module in plugins:
+        with contextlib.suppress(Exception):  # its package may have created it
+            importlib.import_module(module)
     with open(descriptor, "wb") as file:
-        file.write(describe_variables(addresses))
+        pickle.dump(describe_variables(addresses), file)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from multiprocessing.reduction import ForkingPickler
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import Reducer, reduce_for_multiprocessing
-from swarm.dropin.pickles.state import is_own
+from swarm.dropin.pickles.snapshot import is_own
 
 __all__: list[str] = []
 

@@ -6,21 +6,18 @@ import ast
 import functools
 import re
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.pickles.state import list_bound
+from swarm.dropin.pickles.uses import list_changed_names
 
 __all__: list[str] = []
 
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")
-CHANGING_METHODS: Final = frozenset(
-    {"add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "pop", "popitem", "popleft"}
-    | {"read", "remove", "reverse", "setdefault", "sort", "update"}
-)
 
 
 class Script(NamedTuple):
@@ -55,33 +52,13 @@ def read_script() -> Script:
         return Script()
     guards = [one for one in statements if isinstance(one, ast.If) and _GUARD.search(ast.unparse(one.test))]
     names = _list_bound([one for one in statements if one not in guards])
-    changes = {"": (names & _list_bound([*guards])).union(*map(_list_changed, guards))}
+    changes = {"": (names & _list_bound([*guards])).union(*map(list_changed_names, guards))}
     for statement in statements:
         if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef):
-            changes[statement.name] = frozenset(_list_changed(statement))
+            changes[statement.name] = frozenset(list_changed_names(statement))
     lines = [range(one.lineno, (one.end_lineno or 0) + 1) for one in guards]
     return Script(source, lines, names, changes)
 
 
 def _list_bound(statements: list[ast.stmt]) -> frozenset[str]:
     return frozenset(list_bound(compile(ast.Module(statements, []), "", "exec", dont_inherit=True)))
-
-
-def _list_changed(statement: ast.stmt) -> Iterator[str]:
-    for node in ast.walk(statement):
-        if isinstance(node, ast.Global):
-            yield from node.names
-        elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            yield from _list_path(node)
-        elif isinstance(node, ast.Attribute) and node.attr in CHANGING_METHODS:
-            yield from _list_path(node.value)
-
-
-def _list_path(node: ast.expr) -> Iterator[str]:
-    """Yield the names in an expression such as ``settings.LIMITS["size"]``."""
-    while isinstance(node, ast.Attribute | ast.Subscript):
-        if isinstance(node, ast.Attribute):
-            yield node.attr
-        node = node.value
-    if isinstance(node, ast.Name):
-        yield node.id

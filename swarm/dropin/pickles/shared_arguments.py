@@ -16,9 +16,8 @@ from typing import Any, Final, NamedTuple
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import is_definition
 from swarm.dropin.pickles.effects import changes_when_used
-from swarm.dropin.pickles.script import CHANGING_METHODS
-from swarm.dropin.pickles.state import is_own
-from swarm.dropin.pickles.uses import list_definitions
+from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.uses import CHANGING_METHODS, list_definitions
 
 __all__: list[str] = []
 

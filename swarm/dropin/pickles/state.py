@@ -9,13 +9,15 @@ from __future__ import annotations
 import ast
 import collections
 import contextlib
+import copy
 import dis
 import enum
 import functools
-import gc
 import importlib.util
 import io
 import os
+import pickle
+import pkgutil
 import re
 import sys
 import threading
@@ -25,12 +27,13 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
 from multiprocessing.pool import Pool
 from pathlib import Path
-from types import CodeType, FrameType, FunctionType, MethodType, ModuleType, SimpleNamespace
-from typing import Any, Final, NamedTuple
+from types import BuiltinFunctionType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple, cast
 
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin import reasons
 from swarm.dropin.encoding import library_options
-from swarm.dropin.encoding.definitions import is_dispatcher, is_named_type
+from swarm.dropin.encoding.definitions import Reduced, is_dispatcher, is_named_type
 from swarm.dropin.encoding.pickling import (
     MAIN,
     DescribingPickler,
@@ -40,13 +43,15 @@ from swarm.dropin.encoding.pickling import (
     digest_stable,
     find_main_name,
     is_definition,
+    is_harmless,
+    pickle_alone,
 )
+from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, Limits
 from swarm.dropin.guest import layers
-from swarm.dropin.pickles.restrictions import check_portable, is_own_file
+from swarm.dropin.pickles.restrictions import check_portable
+from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError
-from swarm.functions.distributions import SITE_DIRECTORIES
-from swarm.functions.imports import identify
 from swarm.functions.source import is_main_guard, list_assigned
 from swarm.privacy.source import describe_function, describe_strings
 from swarm.privacy.variables import list_words
@@ -64,19 +69,12 @@ _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
 _MAX_DEFINITION_BYTES: Final = 1_000_000
 #: With these, code can evaluate the annotations that are strings.
 _ANNOTATION_READERS: Final = frozenset({"get_type_hints", "get_annotations", "TypeAdapter", "model_rebuild"})
-_MAX_REFERENTS: Final = 100_000
-_STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
+#: In journals, the fingerprint of any other inherited global has two digests: the present one and the forks'.
+_CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
 _SCRIPT: Final = "the top level of the script"
 
-
-class Global(NamedTuple):
-    """A global of one of the program's modules, or an attribute of a class or function there."""
-
-    module: str
-    name: str
-
-    def __str__(self) -> str:
-        return self.name if self.module == MAIN else f"{self.module}.{self.name}"
+#: The globals whose digest has ended a fork, with their values' IDs. Each pool would otherwise wait for that again.
+_undigestible: Final[set[tuple[Global, int]]] = set()
 
 
 class Layer(NamedTuple):
@@ -95,6 +93,8 @@ class State:
         has_options: Processes also get the options of libraries.
         origin: An earlier state, whose bindings this one gets instead of the present ones. See ``follow``.
         copies_definitions: Calls have copies of the main module's functions and classes, as they are at that time.
+        uses_keeper: Layers come from the snapshot's keeper, if it has one.
+        has_keys: The keys of calls depend on the fingerprints of its layers.
 
     Attributes:
         modules: The modules that a process needs for the pickles so far.
@@ -104,10 +104,11 @@ class State:
         fingerprints: The digest of each value that they use, by its description.
         generators: The globals among those that generate random numbers.
         values: The globals that have been found.
-        digests: Those of them that ``digest_globals`` has digested, if that was possible.
+        changed: Those that a new fork would have with another value than the first ones, if the pool makes any.
         stored: Those that the code assigns to.
         called: The functions of the calls, in order. A class stands for its instances.
         redefined: The globals that cannot be pickled, and would get second copies of classes that processes have.
+        pickling_s: The CPU time that pickling the globals has taken, which is a measure of their size.
         line: The line of the main module that was running.
     """
 
@@ -118,7 +119,10 @@ class State:
         has_options: bool = True,
         origin: State | None = None,
         copies_definitions: bool = False,
+        uses_keeper: bool = False,
+        has_keys: bool = False,
     ) -> None:
+        self.snapshot: Final[Snapshot] = Snapshot() if origin is None else origin.snapshot
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
@@ -126,22 +130,29 @@ class State:
         self.fingerprints: Final[dict[str, bytes]] = {}
         self.generators: Final[set[str]] = set()
         self.values: Final[dict[Global, object]] = {}
-        self.digests: Final[dict[Global, bytes | None]] = {}
+        self.changed: Final[list[Global]] = []
         self.stored: Final[set[Global]] = set()
         self.called: Final[dict[object, object]] = {}
         self.redefined: Final[list[str]] = []
+        self.pickling_s = 0.0
         self.line: Final[int] = _find_main_line() if origin is None else origin.line
         self._check: Final = check or (lambda _data, _subject: None)
         self._is_checked: Final = check is not None
         self._origin: Final = origin
         self._copies_definitions: Final = copies_definitions
-        self._namespaces: dict[str, dict[str, Any]]
+        self._namespaces: Final = self.snapshot.namespaces
+        self._uses_keeper: Final = uses_keeper and self.snapshot.keeper is not None
+        #: The keeper's branches for the present search, and for all layers. A branch exits when it is dropped.
+        self._search_branch: Fork | None = None
+        self._layer_branch: Fork | None = None
+        #: The steps that a branch has pickled instead of ``_pickler``. See ``_pickle_script``.
+        self._skipped: Final[collections.deque[object]] = collections.deque(maxlen=None if has_keys else 0)
+        #: The globals that a branch has pickled, by the IDs of their values.
+        self._sent: Final[dict[int, Global]] = {}
         self._all_options: dict[str, Any]
         if origin is None:
-            self._namespaces = {name: _copy_globals(name) for name in _list_own_modules()}
             self._all_options = library_options.read_options() if has_options else {}
         else:
-            self._namespaces = {name: dict(namespace) for name, namespace in origin._namespaces.items()}
             self._all_options = origin._all_options
         self._options: Final = dict(self._all_options)
         #: The definitions and modules that have added something, and the number of the origin's that were followed.
@@ -214,8 +225,8 @@ class State:
 
     def release(self) -> None:
         """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
-        for namespace in self._namespaces.values():
-            namespace.clear()
+        self._layer_branch = None
+        self._skipped.clear()
         self.values.clear()
         self.called.clear()
         self._found.clear()
@@ -226,7 +237,22 @@ class State:
 
     def pickle_step(self, function: Callable[..., object], *args: object) -> bytes:
         """Return a part of the next layer that calls a function."""
-        return self._pickler.dumps((function, args))
+        if not self._uses_keeper:
+            return self._pickler.dumps((function, args))
+        self._skipped.append((function, args))
+        return self._pickle_apart([(function, args)])
+
+    def pickle_initializer(self) -> bytes:
+        """Return the part that calls the initializer. The errors of the pickler pass through."""
+        data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, _pickle_initializer)
+        self._search_branch = None
+        return data
+
+    def preview(self, key: Global, value: object) -> bytes | None:
+        """Return a global's pickle, if it has one, without adding what it uses."""
+        with contextlib.suppress(Exception):  # a __reduce__ method may raise anything
+            return State(origin=self, uses_keeper=True)._read_for_workers(key, value, _describe)
+        return None
 
     def take_layer(self) -> Layer | None:
         """Return the globals that the calls so far use, and that no earlier layer has.
@@ -243,41 +269,32 @@ class State:
                 (values if self._try_pickling(key, value) else failures)[key] = value
             else:
                 submodules += self._follow_attributes()
+        self._search_branch = None
         if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
             raise NeedsThisMachine(reasons.SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
         steps += self._pickle_failures(failures)
         self._find_redefined(failures, values)
-        attributes = list(self._adopt_classes(values))
+        attributes = dict(self._adopt_classes(values))
         # Loading a value may run its class's methods, which need the globals that were found after it.
         data = [key for key, value in values.items() if _is_data(value)]
         ordered = (*(key for key, value in values.items() if not _is_data(value)), *reversed(data))
-        assignments = [(layers.set_global, (*key, values[key])) for key in ordered] + attributes
-        pickles = self._pickler.dumps_all([*assignments, *self._take_options()], prefix=b"".join(steps))
+        pickles = self._pickle_values({key: values[key] for key in ordered} | attributes, b"".join(steps))
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
 
-    def digest_globals(self, on_found: Callable[[Global, object], None] | None = None) -> None:
-        """Update ``fingerprints`` for a fork, which needs no layers. ``on_found`` first gets each new global."""
+    def digest_globals(self) -> None:
+        """Update ``fingerprints`` for a fork, which needs no layers. A value without a digest gets a random one."""
+        if self.snapshot.initializer is not None and INITIALIZER.name not in self.fingerprints:
+            self.fingerprints[INITIALIZER.name] = self._digest(INITIALIZER, self.snapshot.initializer)
         while self._pending or not self._is_complete:
             if self._pending:
                 key, value = self._pending.popleft()
-                if on_found is not None:
-                    on_found(key, value)
-                self.digests[key] = self.digest_value(describe_global(key, value), value, self._list_known(key))
+                self.fingerprints[describe_global(key, value)] = self._digest(key, value)
             else:
                 list(self._follow_attributes())
+        self._search_branch = None
         list(self._take_options())
-
-    def digest_value(self, description: str, value: object, known: Mapping[str, object] | None = None) -> bytes | None:
-        """Add a value to ``fingerprints``, and return its digest. Without one, its fingerprint is random."""
-        digest = digest_inherited(value, known or self._namespaces[MAIN], self._inspect)
-        self.fingerprints[description] = digest or os.urandom(16)
-        return digest
-
-    def digest_again(self, key: Global | None, value: object) -> bytes | None:
-        """Return the present digest of a global, or without a key, of any other value."""
-        return digest_inherited(value, self._namespaces[MAIN] if key is None else self._list_known(key), None)
 
     def has_new_definitions(self, names: Container[str]) -> bool:
         """Return whether the main module has a function or class that is newer than this state, or lacks some names."""
@@ -294,10 +311,81 @@ class State:
     def add_fingerprint(self, description: str, data: bytes) -> None:
         self.fingerprints[description] = digest_stable(data)
 
-    def _list_known(self, key: Global) -> Mapping[str, object]:
-        if key.module == MAIN:
-            return collections.ChainMap({key.name: None}, self._namespaces[MAIN])
-        return self._namespaces[MAIN]
+    def _digest(self, key: Global, value: object) -> bytes:
+        snapshot = self.snapshot
+        try:
+            if (key, id(value)) not in _undigestible and (
+                digest := self._read(key, value, digest_inherited, DIGEST_LIMITS)
+            ):
+                present = digest
+                if snapshot.is_reforked:
+                    present = snapshot.read_present(key, value, digest_inherited, DIGEST_LIMITS).result
+                if present != digest:
+                    self.changed.append(key)
+                if snapshot.is_inherited and _may_change(key, value) and snapshot.is_kept(key):
+                    return present + digest
+                return digest
+        except ForkFailed:
+            if not is_harmless(value, snapshot.list_known(key), check_portable):  # otherwise, the keeper has ended
+                _undigestible.add((key, id(value)))
+            self._search_branch = None
+        except Exception:  # noqa: BLE001, S110 -- the program's objects may raise anything
+            pass
+        return os.urandom(16)
+
+    def _read(self, key: Global, value: object, form: Form, limits: Limits) -> Any:
+        """Pickle a global outside of this process, and note what it uses."""
+        reading = self.snapshot.read(key, value, form, limits, self._get_search_branch)
+        self.pickling_s += reading.took_s
+        for module, is_referenced in reading.modules.items():
+            self._add_module(module)
+            if is_referenced:
+                self._inspect(ModuleType(module))
+        for definition in self.snapshot.find_definitions(reading, value):
+            self._inspect(definition)
+        if isinstance(reading.result, Exception):
+            raise copy.copy(reading.result)  # the original would form a cycle with this frame
+        return reading.result
+
+    def _get_search_branch(self) -> Fork:
+        self._search_branch = self._search_branch or self.snapshot.keep().branch()
+        return self._search_branch
+
+    def _read_for_workers(self, key: Global, value: object, form: Form) -> bytes:
+        if (key, id(value)) not in _undigestible or not self._is_checked:
+            with contextlib.suppress(ForkFailed):
+                if self._uses_keeper:
+                    return cast(bytes, self._read(key, value, form, SENDING_LIMITS))
+                return cast(bytes, form(value, self.snapshot.list_known(key), self._inspect))
+        raise NeedsThisMachine(reasons.FAILED_PICKLING)
+
+    def _pickle_values(self, values: Mapping[Global, object], prefix: bytes) -> bytes:
+        """Return a prefix, and the steps that assign some globals and the new options."""
+        steps = {key: (layers.set_global, (*key, value)) for key, value in values.items()}
+        options = list(self._take_options())
+        if not self._uses_keeper:
+            return self._pickler.dumps_all([*steps.values(), *options], prefix)
+        self._skipped.extend([*steps.values(), *options])
+        self._layer_branch = self._layer_branch or self.snapshot.keep().branch()
+        try:
+            kept = list(filter(self.snapshot.is_kept, values))
+            self._sent.update((id(values[key]), key) for key in kept if type(values[key]) not in _CONSTANT_TYPES)
+            suffix = self._pickle_apart([*(step for key, step in steps.items() if key not in kept), *options])
+            request = (kept, list(self._unpicklable), list_class_ids(), prefix, suffix)
+            return cast(bytes, self._layer_branch.call(SENDING_LIMITS, Snapshot.dump, *request))
+        except ForkFailed:
+            raise NeedsThisMachine(reasons.FAILED_PICKLING) from None
+
+    def _pickle_apart(self, steps: Sequence[tuple[Callable[..., object], tuple[object, ...]]]) -> bytes:
+        """Pickle steps without the memo of the layers, which a branch has. They refer to its globals by name."""
+        if not steps:
+            return b""
+        calls = [Reduced(function, tuple(map(self._replace_sent, args))) for function, args in steps]
+        return pickle_alone(pickle.loads, (Pickler(self._namespaces[MAIN]).dumps(calls),))
+
+    def _replace_sent(self, value: object) -> object:
+        key = self._sent.get(id(value))
+        return value if key is None else Reduced(pkgutil.resolve_name, (":".join(key),))
 
     def _take_options(self) -> Iterator[tuple[Callable[..., None], tuple[object, ...]]]:
         """Yield a step for each library when calls first use it, so that it cannot undo an initializer's work."""
@@ -310,7 +398,7 @@ class State:
         if any(base.__name__ == "CDLL" for base in type(value).__mro__):  # its pickle cannot be loaded
             return False
         try:
-            data = DescribingPickler(self._list_known(key), self._inspect).dumps(value)
+            data = self._read_for_workers(key, value, _describe)
         except NeedsThisMachine as exc:
             raise NeedsThisMachine(exc.obstacle._replace(cause=f"{exc} ({key})")) from None
         except ConfigurationError:  # it has a secret
@@ -328,19 +416,26 @@ class State:
         """Yield the steps with which a process makes its own values of globals that cannot be pickled."""
         in_main = {key.name: value for key, value in failures.items() if key.module == MAIN}
         if in_main:
-            code = self._compile_script(set(in_main))
-            self._unpicklable.update(in_main)
-            step = self.pickle_step(layers.run_script, code)
-            self._check(step, _SCRIPT)
-            self.add_fingerprint("the start of the script", step)
-            yield step
+            yield self._pickle_script(in_main)
         for key, value in failures.items():
             yield self.pickle_step(layers.check_global, *key, type(value).__qualname__)
+
+    def _pickle_script(self, values: Mapping[str, object]) -> bytes:
+        """Return the step that runs the script. In journals, its fingerprint depends on the memo of earlier steps."""
+        step = layers.run_script, (self._compile_script(set(values)),)
+        with contextlib.suppress(Exception):  # the program has changed a value, so its calls are not reused
+            self._pickler.dumps_all(self._skipped)
+        self._skipped.clear()
+        self._unpicklable.update(values)
+        data = self._pickler.dumps(step)
+        self._check(data, _SCRIPT)
+        self.add_fingerprint("the start of the script", data)
+        return self._pickle_apart([step]) if self._uses_keeper else data
 
     def _find_redefined(self, failures: Mapping[Global, object], new: Container[Global]) -> None:
         earlier = {id(value) for key, value in self.values.items() if key not in new and self._is_defined(key, value)}
         for key, value in failures.items():
-            if earlier and key.module == MAIN and _refers_to(value, earlier):
+            if earlier and key.module == MAIN and not earlier.isdisjoint(map(id, list_referents(value))):
                 self.redefined.append(key.name)
 
     def _is_defined(self, key: Global, value: object) -> bool:
@@ -349,8 +444,8 @@ class State:
             return False
         return find_main_name(value, self._namespaces[MAIN]) == key.name
 
-    def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[object, tuple[object, ...]]]:
-        """Send by name the classes that running the script has defined, and yield the steps that set their attributes.
+    def _adopt_classes(self, values: Mapping[Global, object]) -> Iterator[tuple[Global, object]]:
+        """Send by name the classes that running the script has defined, and yield their attributes.
 
         A global that cannot be pickled may refer to such a class, so a copy would be a second one.
         """
@@ -359,7 +454,7 @@ class State:
                 self._unpicklable[key.name] = value
                 for name, member in _list_attributes(value):
                     if name:
-                        yield layers.set_global, (MAIN, f"{key.name}.{name}", member)
+                        yield Global(MAIN, f"{key.name}.{name}"), member
 
     def _compile_script(self, names: set[str]) -> CodeType:
         """Compile the statements of the main module that had run, outside of its guard, and that set some globals."""
@@ -513,40 +608,6 @@ class State:
                     yield submodule
 
 
-def _copy_globals(module: str) -> dict[str, Any]:
-    """Copy a module's globals, apart from files. Those are never sent, and a copy would keep them from being closed."""
-    return {name: value for name, value in dict(vars(sys.modules[module])).items() if not is_own_file(value)}
-
-
-def _list_own_modules() -> list[str]:
-    """Return the program's loaded modules. Most programs have thousands of others, and may create many pools."""
-    return _select_own(tuple(sys.modules))
-
-
-@functools.lru_cache(maxsize=1)
-def _select_own(names: tuple[str, ...]) -> list[str]:
-    return list(filter(is_own, names))
-
-
-def is_own(name: str) -> bool:
-    """Return whether a loaded module belongs to the program, rather than to Python or an installed package."""
-    module = sys.modules.get(name)
-    if name == MAIN or type(module) is not ModuleType:
-        return name == MAIN
-    return _is_own_module(name, module)
-
-
-@functools.cache
-def _is_own_module(name: str, module: ModuleType) -> bool:
-    spec = vars(module).get("__spec__")
-    if spec is None or spec.name != name or name.partition(".")[0] == "swarm":
-        return False
-    if str(spec.origin).startswith(_STANDARD_LIBRARY) or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):
-        return False
-    found = identify(name, spec)
-    return found is not None and found.distribution is None
-
-
 @functools.lru_cache(maxsize=1000)
 def _list_steps(code: CodeType) -> list[dis.Instruction]:
     """Return the instructions of some code. Disassembling is slow, and a program may create many pools."""
@@ -619,22 +680,21 @@ def _list_type_nodes(node: ast.AST) -> list[object]:
     return list(ast.iter_child_nodes(node))
 
 
-def _refers_to(value: object, classes: Container[int]) -> bool:
-    """Return whether a value holds one of some classes, or an instance of one. They are given by their IDs."""
-    pending = [value]
-    visited = set()
-    for one in pending:
-        if id(one) in classes:
-            return True
-        if id(one) not in visited and len(pending) < _MAX_REFERENTS:
-            visited.add(id(one))
-            if type(one) is FunctionType:
-                pending += (one.__closure__, one.__defaults__, one.__kwdefaults__)
-            elif issubclass(type(one), type):
-                pending += one.__bases__  # type: ignore[attr-defined]
-            elif not issubclass(type(one), ModuleType | FrameType):
-                pending += gc.get_referents(one)
-    return False
+def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
+    return DescribingPickler(known, inspect).dumps(value)
+
+
+def _pickle_initializer(value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
+    function, args = value
+    return Pickler(known, inspect).dumps((functools.partial(function, *args), None))
+
+
+def _may_change(key: Global, value: object) -> bool:
+    if "." in key.name:
+        with contextlib.suppress(AttributeError):
+            return pkgutil.resolve_name(":".join(key)) is not None
+        return False
+    return type(value) not in _CONSTANT_TYPES
 
 
 def describe_global(key: Global, value: object) -> str:

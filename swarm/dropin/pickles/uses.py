@@ -13,14 +13,16 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin.pickles.script import CHANGING_METHODS
-
 __all__: list[str] = []
 
 #: The file name of a program that follows ``-c``.
 COMMAND: Final = "<string>"
 #: The source of a value that is written out.
 LITERAL: Final = ""
+CHANGING_METHODS: Final = frozenset(
+    {"add", "append", "appendleft", "clear", "discard", "extend", "fill", "insert", "pop", "popitem", "popleft"}
+    | {"read", "remove", "reverse", "setdefault", "sort", "update"}
+)
 _REMOVING_METHODS: Final = ("discard", "pop", "remove")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
@@ -129,6 +131,17 @@ def list_all_uses(code: CodeType) -> list[Use]:
             if use := reader.describe(child, parent):
                 uses += (use, *reader.expand_alias(use, reader))
     return uses
+
+
+def list_changed_names(statement: ast.stmt) -> Iterator[str]:
+    """Yield the globals that a statement declares, and each name on the path to an object that it changes."""
+    for node in ast.walk(statement):
+        if isinstance(node, ast.Global):
+            yield from node.names
+        elif isinstance(node, ast.Attribute | ast.Subscript | ast.Call):
+            path, action = _classify(node)
+            if action in (Action.ASSIGN, Action.CHANGE):
+                yield from path
 
 
 def list_definitions(code: CodeType) -> list[ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import abc
+import inspect
 import sys
 from collections.abc import Callable, Iterator
 from types import FunctionType
@@ -12,7 +13,9 @@ from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import build_registration, has_exact_copy, is_dispatcher
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.pickles.reducers import list_own_reducers
-from swarm.dropin.pickles.state import State, is_own
+from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.state import State
+from swarm.dropin.pickles.uses import Action, list_all_uses
 from swarm.dropin.reasons import Obstacle
 
 __all__: list[str] = []
@@ -36,6 +39,8 @@ class Definitions:
         for kind in self._state.list_classes():
             if kind.__module__ == MAIN and not has_exact_copy(kind):
                 self._refuse(reasons.UNCOPIED_ENUM.about(kind.__qualname__))
+            if kind.__module__ == MAIN and (_has_opaque_metaclass(kind) or _is_registered(kind)):
+                self._refuse(reasons.LIBRARY_CLASS.about(kind.__qualname__))
         for name in self._state.redefined:
             self._refuse(reasons.REDEFINED_CLASS.about(name))
 
@@ -74,6 +79,36 @@ class Definitions:
                 for kind, one in function.registry.items():
                     if kind.__module__ == MAIN or (type(one) is FunctionType and one.__module__ == MAIN):
                         yield function, kind, one
+
+
+def _has_opaque_metaclass(kind: type) -> bool:
+    """Return whether a library's metaclass may keep a part of a class elsewhere. It sees only a copy's empty body."""
+    for metaclass in inspect.getmro(type(kind)):
+        members = vars(metaclass)
+        if _is_standard(metaclass) or "__dataclass_transform__" in members:  # such a class holds its own fields
+            continue
+        if any(type(getattr(metaclass, name)) is FunctionType for name in members.keys() & {"__new__", "__init__"}):
+            return True
+    return False
+
+
+def _is_registered(kind: type) -> bool:
+    """Return whether a library's ``__init_subclass__`` changes a global, or a container that classes share."""
+    for base in kind.__mro__[1:]:
+        hook = getattr(vars(base).get("__init_subclass__"), "__func__", None)
+        if type(hook) is not FunctionType or _is_standard(base):
+            continue
+        for use in list_all_uses(hook.__code__):
+            is_inherited = use.path[0] == hook.__code__.co_varnames[0] and use.path[-1] not in vars(kind)
+            if use.action in (Action.ASSIGN, Action.CHANGE) and not use.is_local:
+                return True
+            if use.action is Action.CHANGE and is_inherited:
+                return True
+    return False
+
+
+def _is_standard(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] in (*sys.stdlib_module_names, "typing_extensions")
 
 
 def _list_abstract_classes() -> list[type]:

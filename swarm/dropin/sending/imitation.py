@@ -15,7 +15,7 @@ from swarm.content.dropin_format import RUNNER
 from swarm.dropin import reasons
 from swarm.dropin.encoding import library_options
 from swarm.dropin.encoding.definitions import Reduced
-from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, pickle_alone
+from swarm.dropin.encoding.pickling import MAIN, is_definition, pickle_alone
 from swarm.dropin.guest.batches import CHANGED_GLOBALS
 from swarm.dropin.guest.layers import import_submodule, set_global
 from swarm.dropin.job.swarms import OtherMachines
@@ -25,8 +25,9 @@ from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
+from swarm.dropin.pickles.snapshot import Global, is_own
 from swarm.dropin.pickles.sources import find_edited
-from swarm.dropin.pickles.state import Global, Layer, State, is_own
+from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.placement import Placement
 from swarm.dropin.pool import PoolSettings
@@ -60,7 +61,6 @@ class Imitation:
         self._refuse: Final = pool.router.refuse
         self._libraries: Final = Libraries(program, swarm, name, self._refuse)
         self._definitions: Final = Definitions(state, self._refuse)
-        self._compared: Final[set[Global | None]] = set()
         #: The effects of the functions that have been called, in order, each with its name.
         self._effects: Final[dict[object, tuple[str, Effects]]] = {}
         self._functions: Final[set[int]] = set()
@@ -81,11 +81,11 @@ class Imitation:
         Raises:
             NeedsThisMachine: Workers would give other results.
         """
-        if sys.flags.bytes_warning or sys.flags.dev_mode:
-            self._refuse(reasons.PYTHON_OPTION.about("-X dev" if sys.flags.dev_mode else "-b"))
-        keys = [key for key in (None, *self._state.values) if key not in self._compared]
-        self._compared.update(keys)
-        if difference := self._program.find_change(self._state, keys):
+        if sys.flags.dev_mode:
+            self._refuse(reasons.PYTHON_OPTION.about("-X dev"))
+        if sys.flags.bytes_warning:
+            self._refuse(reasons.PYTHON_OPTION.about("-b"))
+        if difference := self._program.find_change(self._state):
             self._refuse(difference)
         with self._refuse_on_error():
             self._definitions.check_copies()
@@ -116,12 +116,14 @@ class Imitation:
                 yield from self._list_changed()
             else:
                 steps += (*self._list_options(), *self._definitions.list_registrations())
-        yield from filter(None, [self._state.take_layer()])
+        if layer := self._state.take_layer():
+            yield layer
         for function, args in steps:
             yield Layer(self._state.pickle_step(function, *args), [], [])
         if self._pool.processes.is_fork or self._program.script is not None:
             with self._refuse_on_error():
-                yield from filter(None, [self._libraries.take_layer(self._state)])
+                if layer := self._libraries.take_layer(self._state):
+                    yield layer
 
     @contextlib.contextmanager
     def _refuse_on_error(self) -> Iterator[None]:
@@ -193,7 +195,7 @@ class Imitation:
         for key, (assigner, other) in self._effects.items():
             if names := other.assigned & effects.read - effects.assigned:
                 is_late = self._pool.placement is Placement.BOTH
-                if key in sent or not is_late:
+                if key in sent or not is_late:  # workers have run the assigner
                     add_caveat(
                         f"{name}() reads {min(names)}, which only the processes that have run {assigner}() have set.",
                         "Set it in the pool's initializer.",
@@ -252,7 +254,7 @@ class Imitation:
             return value is None or (is_definition(value) and value.__module__ == "builtins")
         if value.__closure__ or not Effects(value).read <= self._state.values.keys():
             return False
-        data = _try_pickling(value)
+        data = self._state.preview(Global(MAIN, ""), value)
         return data is not None and not any(map(self._swarm.has_secret, (data, describe_function(value))))
 
     def _list_held(self) -> Iterator[Step]:
@@ -264,14 +266,18 @@ class Imitation:
         self._functions.update(map(id, functions))
         for function in functions:
             if is_own(str(function.__module__)) and (path := _find_path(function)):
-                yield from self._list_defaults(function, path)
+                if path.endswith(".__wrapped__"):
+                    yield from self._list_defaults(function, path)
                 yield from self._list_cells(function, path)
 
     def _list_defaults(self, function: FunctionType, path: str) -> Iterator[Step]:
         """Pass on the defaults that the globals have under the name of a function's outermost wrapper."""
-        for name in ("__defaults__", "__kwdefaults__") if path.endswith(".__wrapped__") else ():
-            defaults = self._state.values.get(Global(function.__module__, f"{function.__qualname__}.{name}"))
-            if defaults is not None and defaults is getattr(function, name) and _try_pickling(defaults):
+        for name in ("__defaults__", "__kwdefaults__"):
+            key = Global(function.__module__, f"{function.__qualname__}.{name}")
+            defaults = getattr(function, name)
+            if defaults is None or defaults is not self._state.values.get(key):
+                continue
+            if self._state.preview(key, defaults):
                 yield setattr, (Reduced(pkgutil.resolve_name, (path,)), name, defaults)
 
     def _list_cells(self, function: FunctionType, path: str) -> Iterator[Step]:
@@ -283,7 +289,11 @@ class Imitation:
 
     def _add_held(self, value: object) -> bool:
         """Return whether an object in a closure is a global that workers get."""
-        if (key := self._state.find_global(value)) is None or (data := _try_pickling(value)) is None:
+        key = self._state.find_global(value)
+        if key is None:
+            return False
+        data = self._state.preview(key, value)
+        if data is None:  # workers have it as after an import
             return False
         if key not in self._state.values and self._swarm.has_secret(data):
             self._refuse(reasons.SECRET_GLOBAL.about(key))
@@ -292,18 +302,13 @@ class Imitation:
         return True
 
 
-def _try_pickling(value: object) -> bytes | None:
-    try:
-        return dumps(value)
-    except Exception:  # noqa: BLE001 -- workers have it as after an import
-        return None
-
-
 def _find_path(function: FunctionType) -> str | None:
     """Return the name by which a worker finds a function of an imported module, also within other decorators."""
+    if function.__module__ == MAIN:
+        return None
     path = f"{function.__module__}:{function.__qualname__}"
     with contextlib.suppress(AttributeError, ImportError, ValueError):
-        while function.__module__ != MAIN and pkgutil.resolve_name(path) is not function:
+        while pkgutil.resolve_name(path) is not function:
             path += ".__wrapped__"
-        return None if function.__module__ == MAIN else path
+        return path
     return None

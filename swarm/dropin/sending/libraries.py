@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from swarm.code.packing import Project
 from swarm.code.usage import find_distribution, list_referenced, list_required
 from swarm.dropin import reasons
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
+from swarm.dropin.forks import ForkFailed
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
 from swarm.dropin.pickles.library_values import Address, Description
-from swarm.dropin.pickles.state import Layer, State, is_own
+from swarm.dropin.pickles.library_watch import select_settings
+from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.reasons import Obstacle
 from swarm.functions.distributions import Distribution
 
@@ -40,58 +43,76 @@ class Libraries:
         self._initializer: Final = initializer
         self._refuse: Final = refuse
         self._compared: Final[set[Variable]] = set()
-        self._changed: Final[set[str]] = set()
+        #: The keys of the changes that have been found, by the name of their variable.
+        self._changed: Final[dict[str, set[object]]] = {}
 
     def take_layer(self, state: State) -> Layer | None:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
         project = self._swarm.project
-        all_sites = list(
-            list_sites(state.list_loaded(), functools.cache(functools.partial(is_used, state, project.imported)))
-        )
+        is_reached = functools.cache(functools.partial(is_used, state, project.imported))
+        all_sites = list(list_sites(state.list_loaded(), is_reached))
         sites = [site for site in all_sites if self._is_inherited(site, project)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project.imported)
-        changes = self._find_changes(one for site in sites for one in site.variables if one.module in used)
+        named = [one for site in sites for one in site.variables if one.module in used]
+        unnamed = select_settings(one for one in self._program.list_changed_variables() if is_reached(one.module))
+        changes = list(self._find_changes([*named, *unnamed]))
         for site in sites:
             if site.target.module in used:
                 self._report_unseen(site, state)
         uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
-        return _build_layer([change for change in changes if self._may_send(change, sites, uncertain)], state)
+        explained = {str(one) for site in all_sites if self._is_explained(site, project) for one in site.variables}
+        sendable = []
+        for change in changes:
+            obstacle = self._find_obstacle(change, sites, uncertain)
+            if obstacle is None:
+                sendable.append(change)
+            elif change.variable.is_named or str(change.variable) not in explained:
+                self._refuse(obstacle)
+        return _build_layer(sendable, state)
+
+    def _is_explained(self, site: Site, project: Project) -> bool:
+        """Return whether workers repeat a site, or the pool's own processes certainly skip it."""
+        if site.use.function:
+            return f"{site.module}.{site.use.function}" == self._initializer
+        return site.module in project.modules or self._is_in_main_block(site)
 
     def _is_inherited(self, site: Site, project: Project) -> bool:
         """Return whether the pool's own processes would have a site's effect, but workers would not."""
-        function = site.use.function
-        if f"{site.module}.{function}" == self._initializer or (not function and site.module in project.modules):
+        if self._is_explained(site, project):
             return False
-        return self._program.script is None or not (function or self._is_in_main_block(site))
+        return self._program.script is None or not site.use.function
 
     def _is_in_main_block(self, site: Site) -> bool:
         """Return whether new interpreters skip a site when they import the script."""
         script = self._program.script
         return script is not None and site.module == MAIN and script.is_guarded(site.use.line)
 
-    def _find_changes(self, candidates: Iterable[Variable]) -> list[Change]:
+    def _find_changes(self, candidates: Iterable[Variable]) -> Iterator[Change]:
         variables = [one for one in dict.fromkeys(candidates) if one not in self._compared]
         self._compared.update(variables)
         try:
             changes = find_changes(variables, self._program.run_as_inherited) if variables else []
-        except ComparisonFailed:
-            self._changed.update(map(str, variables))
+        except (ComparisonFailed, ForkFailed):
+            self._changed.update((str(one), set()) for one in variables)
             self._refuse(reasons.UNCOMPARED_SETTING.about(variables[0]))
-            return []
-        self._changed.update(str(change.variable) for change in changes)
-        return changes
+            return
+        for change in changes:
+            found = self._changed.setdefault(str(change.variable), set())
+            if change.keys not in found:  # the source and the values may show the same one
+                found.add(change.keys)
+                yield change
 
-    def _may_send(self, change: Change, sites: Sequence[Site], uncertain: Collection[str]) -> bool:
+    def _find_obstacle(self, change: Change, sites: Sequence[Site], uncertain: Collection[str]) -> Obstacle | None:
         name = str(change.variable)
         if name in uncertain:
-            self._refuse(reasons.DIVERGING_SETTING.about(name))
-        elif change.data is None or any(map(is_own, change.list_modules())):
-            self._refuse(reasons.UNSENDABLE_SETTING.about(name))
-        elif change.may_be_secret(sites) or self._swarm.has_secret(change.data):
-            self._refuse(reasons.SECRET_SETTING.about(name))
-        else:
-            return True
-        return False
+            return reasons.DIVERGING_SETTING.about(name)
+        if self._program.script is not None and not change.variable.is_named:  # the main block may have set it
+            return reasons.DIVERGING_SETTING.about(name)
+        if change.data is None or any(map(is_own, change.list_modules())):
+            return reasons.UNSENDABLE_SETTING.about(name)
+        if change.may_be_secret(sites) or self._swarm.has_secret(change.data):
+            return reasons.SECRET_SETTING.about(name)
+        return None
 
     def _report_unseen(self, site: Site, state: State) -> None:
         """Report a setter or a registration that the script has certainly called, and whose effect was not found.
@@ -123,6 +144,7 @@ def find_differing(
     variables: Sequence[Variable], first: Mapping[Address, Description], second: Mapping[Address, Description]
 ) -> Variable | None:
     """Return a variable that two runs have changed in different ways. One without a description is unchanged."""
+    variables = list(select_settings(variables))
     addresses = tuple(dict.fromkeys(variable.address for variable in variables))
     try:
         old, new = (set(list_changes(variables, addresses, one)) for one in (first, second))

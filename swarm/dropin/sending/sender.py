@@ -6,7 +6,7 @@ import contextlib
 import functools
 import sys
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 import attrs
 
@@ -30,7 +30,8 @@ from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
-from swarm.dropin.pickles.state import Layer, State, is_own
+from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import Placement
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
@@ -85,7 +86,7 @@ class Sender:
     def begin(self, program: Globals) -> None:
         """Let later calls have other globals."""
         self.program = program
-        self._state = State(self.swarm.check, origin=program.state)
+        self._state = State(self.swarm.check, origin=program.state, uses_keeper=True, has_keys=not self._is_late)
         self._layers: list[Part] = []
         self._settings = self.swarm.read_settings(program)
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
@@ -118,7 +119,7 @@ class Sender:
 
     def check_initializer(self) -> None:
         """Raise ``NeedsThisMachine`` if the initializer does."""
-        state = State(origin=self.program.state)
+        state = State(origin=self.program.state, uses_keeper=True)
         self._pickle_initializer(state)
         state.take_layer()
 
@@ -211,11 +212,8 @@ class Sender:
 
     def _define(self, name: str) -> bytes:
         state = self._state
-        processes = self._pool.processes
         if self._initializer is not None:
             state.add_fingerprint("the initializer", self._initializer.fingerprint)
-        elif processes.initializer is not None and "the initializer" not in state.fingerprints:
-            state.digest_value("the initializer", (processes.initializer, processes.initargs))
         if self.swarm.is_fork:
             state.digest_globals()
         self.swarm.find_route(name, state, self.lane.get_run())  # this completes the bundle
@@ -259,9 +257,8 @@ class Sender:
         self._initializer = part
 
     def _pickle_initializer(self, state: State) -> bytes:
-        initializer: Any = self._pool.processes.initializer
         try:
-            return state.pickle_part((functools.partial(initializer, *self._pool.processes.initargs), None)).data
+            return state.pickle_initializer()
         except (NeedsThisMachine, ConfigurationError):
             raise
         except Exception as exc:  # a fork would not have to pickle it

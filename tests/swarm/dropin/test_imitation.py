@@ -126,6 +126,80 @@ for change in find_changes(variables, lambda function: function()):
     found[name] = "secret" if change.may_be_secret(sites) else change.data is not None
 print(json.dumps(found))
 """
+VALUES = """
+import json, mimetypes, sys
+from unittest import mock
+from swarm.dropin.pickles import library_watch
+from swarm.dropin.pickles.library_changes import find_changes
+library_watch.watch_imports()
+sys.path.append(sys.path[0] + "/site-packages")
+import lib
+
+def apply(options, key, value):
+    options[key] = value
+
+apply(lib.OPTIONS["nested"], "depth", 4)
+apply(lib.OPTIONS, "style", "DejaVu Sans")
+apply(lib.ALIASED, "opensesame", 1)
+apply(lib.RETURNED, "plugin", apply)
+apply(lib.PATHS, 0, "Summer2024")
+mock.patch.object(lib, "LIMIT", 2).start()
+for name, value in {"api_key": 4711, "account": "tiger", "connection": "correct horse", "UNCHANGED": 1}.items():
+    setattr(lib, name, value)
+lib.hush()
+lib.load("data")
+lib.open_window()
+mimetypes.init()
+
+variables = list(library_watch.select_settings(library_watch.list_changed()))
+changes = find_changes(variables, lambda function: function())
+print(json.dumps({" ".join([str(one.variable), *one.keys]): one.may_be_secret([]) for one in changes}))
+"""
+CLASS_LIBRARY = """
+FIELDS = {}
+class Moving(type):
+    def __new__(meta, name, bases, body):
+        FIELDS[name] = body.pop("params", ())
+        return super().__new__(meta, name, bases, body)
+class Printing(type):
+    def __repr__(cls): return "a class"
+class Plugin:
+    def __init_subclass__(cls): FIELDS[cls] = vars(cls).get("size")
+class Command:
+    commands = {}
+    def __init_subclass__(cls): cls.commands[vars(cls).get("name")] = cls
+class Estimator:
+    def __init_subclass__(cls):
+        cls.requests = {}
+        cls.requests["fit"] = True
+"""
+CLASSES = """
+import abc, dataclasses, enum, json, sys, typing
+import pydantic, typing_extensions
+from swarm.dropin.pickles.state import State
+from swarm.dropin.sending.definitions import Definitions
+sys.path.append(sys.path[0] + "/site-packages")
+import lib
+
+class Cross(metaclass=lib.Moving): params = 15
+class Blur(lib.Plugin): size = 3
+class Run(lib.Command): name = "run"
+class Shown(metaclass=lib.Printing): pass
+class Forest(lib.Estimator): pass
+class Kind(enum.IntFlag): A = 1
+class Shape(abc.ABC, typing.Generic[typing.AnyStr]): pass
+class Pair(typing.NamedTuple): x: int
+class Row(typing_extensions.TypedDict): x: int
+class Model(pydantic.BaseModel): x: int = 1
+@dataclasses.dataclass
+class Point: x: int
+
+state = State()
+state.pickle_part([Cross, Blur, Run, Shown, Forest, Kind, Shape, Pair, Row, Model, Point])
+obstacles = []
+Definitions(state, obstacles.append).check_copies()
+print(json.dumps([one.remedy for one in obstacles]))
+"""
 EFFECTS = """
 import itertools, json, random
 from swarm.dropin.pickles.effects import Effects
@@ -209,3 +283,16 @@ def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, argu
         "draw": [["model"], [], [], ["random"]],
         "passing": [["KEPT", "LOADED", "SEEN", "TABLE"], [], ["LOADED", "SEEN"], []],
     }
+
+
+def test_values_show_the_changes_that_no_statement_names_and_only_published_texts_are_sent(tmp_path):
+    write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": VALUES})
+    sent = ["lib.LIMIT", "lib.MODES quiet", "lib.OPTIONS nested depth", "lib.OPTIONS style"]
+    secret = ["lib.ALIASED opensesame", "lib.PATHS", "lib.account", "lib.api_key", "lib.connection"]
+    assert run(tmp_path, "main.py") == dict.fromkeys(sent, False) | dict.fromkeys(secret, True)
+
+
+def test_only_the_classes_that_a_library_may_keep_elsewhere_stay_here(tmp_path):
+    write_files(tmp_path, {"site-packages/lib.py": CLASS_LIBRARY, "main.py": CLASSES})
+    remedy = "To let workers help, move {} to a module, and import it from there."
+    assert run(tmp_path, "main.py") == [remedy.format(name) for name in ("Cross", "Blur", "Run")]

@@ -1,17 +1,43 @@
-"""The program frees a global once its pool has been created."""
+"""Calls see the globals of the fork, although the program changes them, and their pickles differ each time."""
 
 import multiprocessing
+import time
 
 from _pace import ITEMS, pause
 
-DATA = list(range(10))
+
+class Gas:
+    units = ["K"]  # noqa: RUF012
+
+    def __init__(self):
+        self.table = DATA
+        self.handle = "open"
+
+    def __getstate__(self):
+        del self.handle
+        return vars(self) | {"saved_at": time.time()}
 
 
-def total(start):
+def start(gas):
+    global OWN_GAS  # noqa: PLW0603
+    OWN_GAS = gas
+
+
+def total(first):
     pause()
-    return sum(DATA[start:])
+    return sum(DATA[first:]), STEPS["scale"](len(OWN_GAS.table))
 
 
-pool = multiprocessing.Pool(2)
+def describe(_):
+    pause()
+    return GAS.table is DATA, GAS.units
+
+
+DATA = list(range(10))
+FACTOR = 3
+STEPS = {"scale": lambda number: FACTOR * number}
+GAS = Gas()
+pool = multiprocessing.Pool(2, start, [GAS])
 DATA.clear()
-print(pool.map(total, ITEMS))
+Gas.units.append("Pa")
+print(pool.map(total, ITEMS), pool.map(describe, ITEMS), GAS.handle)

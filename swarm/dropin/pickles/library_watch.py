@@ -1,0 +1,175 @@
+"""The comparison of libraries' public, plain variables with their values after the import.
+
+Both values come from the program's process, so addresses and hash seeds cause no differences. The comparison runs no
+code of the program or of a library.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import functools
+import importlib
+import itertools
+import operator
+import os
+import sys
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final
+
+from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.pickles.effects import list_functions
+from swarm.dropin.pickles.library_sites import Variable, is_library
+from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.uses import Action, get_namespace, list_function_uses, read_source
+
+__all__: list[str] = []
+
+#: A variable with more is a table of data.
+_MAX_ITEMS: Final = 1000
+_MAX_CONTAINERS: Final = 50
+_MAX_DEPTH: Final = 4
+_CONTAINER_TYPES: Final = (dict, list, set)
+_PLAIN_TYPES: Final = SCALAR_TYPES | {*_CONTAINER_TYPES, bytes, frozenset, tuple}
+
+#: The values of each module's variables.
+_bindings: Final[dict[str, dict[str, Any]]] = collections.defaultdict(dict)
+#: The variable of each container within those, the container and its copy, by its ID.
+_containers: Final[dict[int, tuple[Variable, Any, Any]]] = {}
+#: The modules that the unfinished import of a package may still change.
+_pending: Final[dict[str, list[str]]] = {}
+
+
+def watch_imports() -> None:
+    """Record the variables of the loaded modules, and those of later ones when their import ends.
+
+    A loader would add a frame to tracebacks, and shift the ``stacklevel`` of warnings. The import's lock does neither.
+    """
+    manager = importlib._bootstrap._ModuleLockManager  # type: ignore[attr-defined]
+    release = manager.__exit__
+
+    def finish_import(self: Any, *args: object) -> None:
+        release(self, *args)
+        _note_import(self._name)
+
+    manager.__exit__ = finish_import
+    for module in list(sys.modules):
+        _note_import(module)
+
+
+def list_changed(_snapshot: object = None) -> list[Variable]:
+    """Return the variables that have changed since their import, whoever has changed them."""
+    changed = []
+    for module, values in _bindings.copy().items():
+        namespace = get_namespace(module)
+        for name, old in values.copy().items():
+            new = namespace.get(name, old)
+            if new is not old and _is_option(old, new):
+                changed.append(Variable(module, (name,), is_named=False))
+    for variable, container, old in list(_containers.values()):
+        if _has_changed(container, old):
+            changed.append(variable)
+    return [one for one in dict.fromkeys(changed) if is_library(one) and "cache" not in one.path[0].lower()]
+
+
+def select_settings(variables: Iterable[Variable]) -> Iterator[Variable]:
+    """Drop the changes with which a library keeps its own state, such as a cache or ``mimetypes.inited``."""
+    for variable in variables:
+        if variable.is_named or not _is_managed(variable):
+            yield variable
+        elif _had_items(variable):
+            yield variable._replace(may_grow=False)  # the items that it had from the start are options
+
+
+def list_modules(variable: Variable) -> list[str]:
+    """Return the loaded modules of a variable's package."""
+    return [module for module in list(sys.modules) if module.partition(".")[0] == variable.module.partition(".")[0]]
+
+
+def read_module(module: str) -> bytes:
+    file = str(get_namespace(module).get("__file__"))
+    return os.fsencode(read_source(file)) if file.endswith(".py") else b""
+
+
+def _note_import(module: str) -> None:
+    if module.startswith(("swarm.", "__")):
+        return
+    finished = [module, *_pending.pop(module, ())]
+    with contextlib.suppress(Exception):  # no import must fail because of this
+        while module:
+            if getattr(get_namespace(module).get("__spec__"), "_initializing", False):
+                _pending.setdefault(module, []).extend(finished)
+                return
+            module = module.rpartition(".")[0]
+        for name in finished:
+            if name not in _bindings and not is_own(name):
+                _record(name)
+
+
+def _record(module: str) -> None:
+    for name, value in dict(get_namespace(module)).items():
+        if name[0] != "_" and (type(value) in _PLAIN_TYPES or issubclass(type(value), dict)):
+            _bindings[module][name] = value
+            if type(value) not in SCALAR_TYPES:
+                _record_items(Variable(module, (name,), is_named=False), value)
+
+
+def _record_items(variable: Variable, value: Any) -> None:
+    pending = [value]
+    for container in itertools.islice(pending, _MAX_CONTAINERS):
+        if issubclass(type(container), dict) and dict.__len__(container) <= _MAX_ITEMS:
+            items = dict(dict.items(container))  # the methods of a subclass may have effects
+            _containers.setdefault(id(container), (variable, container, items))
+            pending += [item for item in items.values() if type(item) in _CONTAINER_TYPES]
+        elif type(container) in (list, set) and len(container) <= _MAX_ITEMS:
+            _containers.setdefault(id(container), (variable, container, list(container)))
+
+
+def _has_changed(container: Any, old: Any) -> bool:
+    """Return whether a container has other plain items. Imports add classes and functions to many registries."""
+    if type(old) is list:
+        return not _are_identical(container, old) and _is_plain(container)
+    if _are_identical(dict.values(container), old.values()):
+        return False
+    new = dict(dict.items(container))
+    keys = filter(_is_plain, [*old, *new])
+    return any(old.get(key) is not new.get(key) and _is_option(old.get(key), new.get(key)) for key in keys)
+
+
+def _are_identical(first: Collection[object], second: Collection[object]) -> bool:
+    return len(first) == len(second) and all(map(operator.is_, first, second))
+
+
+def _is_option(old: object, new: object) -> bool:
+    """Return whether a value replaces a plain default. Libraries replace None with objects that they create lazily."""
+    return _is_plain(new if old is None else old)
+
+
+def _is_plain(value: Any, depth: int = _MAX_DEPTH) -> bool:
+    if type(value) not in _PLAIN_TYPES:
+        return False
+    if not depth or type(value) in (*SCALAR_TYPES, bytes):
+        return True
+    items = value.values() if type(value) is dict else value
+    return all(_is_plain(item, depth - 1) for item in itertools.islice(items, _MAX_ITEMS))
+
+
+def _had_items(variable: Variable) -> bool:
+    """Return whether a variable is still a dictionary that had items after its import."""
+    _, _, items = _containers.get(id(get_namespace(variable.module).get(variable.path[0])), (None, None, None))
+    return type(items) is dict and bool(items)
+
+
+@functools.cache
+def _is_managed(variable: Variable) -> bool:
+    """Return whether a function of a variable's own package changes it."""
+    name = variable.path[0]
+    for module in list_modules(variable):
+        if name.encode() not in read_module(module):
+            continue
+        for function in {one for member in list(get_namespace(module).values()) for one in list_functions(member)}:
+            if name in function.__code__.co_names and function.__module__ == module:
+                uses = list_function_uses(function.__code__)
+                if any(use.path[-1] == name and use.action in (Action.ASSIGN, Action.CHANGE) for use in uses):
+                    return True
+    return False
