@@ -41,6 +41,8 @@ class OwnHosts(OtherMachines):
     files. Those are not even prepared if all hosts share them, or if that fails and some do.
     """
 
+    __module__ = "swarm.dropin.lanes.own_hosts"  # the fingerprints of calls have this name
+
     reports_waits = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
