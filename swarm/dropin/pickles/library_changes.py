@@ -61,8 +61,8 @@ class Change(NamedTuple):
         texts = _list_texts(self.data)
         if any(is_random(text) or not self._is_harmless(text) for text in texts):
             return True
-        if not self.variable.is_named and not self._is_published([*texts, *map(str, self.keys)]):
-            return True  # no statement shows where the text comes from
+        if self._has_unknown_origin([*texts, *map(str, self.keys)]):
+            return True
         has_value = any(value for code, value, _ in pickletools.genops(self.data or b".") if code.name != "PROTO")
         names = [self.variable.setter or "", *self.variable.path, *map(str, self.keys)]
         if texts:
@@ -71,10 +71,12 @@ class Change(NamedTuple):
             names += texts
         return has_value and any(map(_names_secret, names))
 
-    def _is_published(self, texts: Iterable[str]) -> bool:
-        """Return whether the library's own source has some texts in quotes."""
+    def _has_unknown_origin(self, texts: Iterable[str]) -> bool:
+        """Return whether no statement shows where a text comes from, and the library's own source lacks it."""
+        if self.variable.is_named:
+            return False
         source = _read_package(self.variable)
-        return all(f"'{text}'".encode(errors="replace") in source for text in texts if text)
+        return not all(f"'{text}'".encode(errors="replace") in source for text in texts if text)
 
     def _is_harmless(self, text: str) -> bool:
         if len(text) < MIN_SECRET_CHARS:

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from swarm.code.packing import Project
 from swarm.code.usage import find_distribution, list_referenced, list_required
 from swarm.dropin import reasons
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
@@ -51,7 +50,7 @@ class Libraries:
         project = self._swarm.project
         is_reached = functools.cache(functools.partial(is_used, state, project.imported))
         all_sites = list(list_sites(state.list_loaded(), is_reached))
-        sites = [site for site in all_sites if self._is_inherited(site, project)]
+        sites = [site for site in all_sites if self._is_inherited(site)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project.imported)
         named = [one for site in sites for one in site.variables if one.module in used]
         unnamed = select_settings(one for one in self._program.list_changed_variables() if is_reached(one.module))
@@ -59,26 +58,29 @@ class Libraries:
         for site in sites:
             if site.target.module in used:
                 self._report_unseen(site, state)
+        return _build_layer(list(self._select_sendable(changes, sites, all_sites)), state)
+
+    def _select_sendable(
+        self, changes: Iterable[Change], sites: Sequence[Site], all_sites: Sequence[Site]
+    ) -> Iterator[Change]:
         uncertain = {str(one) for site in all_sites if self._is_in_main_block(site) for one in site.variables}
-        explained = {str(one) for site in all_sites if self._is_explained(site, project) for one in site.variables}
-        sendable = []
+        explained = {str(one) for site in all_sites if self._is_explained(site) for one in site.variables}
         for change in changes:
             obstacle = self._find_obstacle(change, sites, uncertain)
             if obstacle is None:
-                sendable.append(change)
+                yield change
             elif change.variable.is_named or str(change.variable) not in explained:
                 self._refuse(obstacle)
-        return _build_layer(sendable, state)
 
-    def _is_explained(self, site: Site, project: Project) -> bool:
+    def _is_explained(self, site: Site) -> bool:
         """Return whether workers repeat a site, or the pool's own processes certainly skip it."""
         if site.use.function:
             return f"{site.module}.{site.use.function}" == self._initializer
-        return site.module in project.modules or self._is_in_main_block(site)
+        return site.module in self._swarm.project.modules or self._is_in_main_block(site)
 
-    def _is_inherited(self, site: Site, project: Project) -> bool:
+    def _is_inherited(self, site: Site) -> bool:
         """Return whether the pool's own processes would have a site's effect, but workers would not."""
-        if self._is_explained(site, project):
+        if self._is_explained(site):
             return False
         return self._program.script is None or not site.use.function
 
