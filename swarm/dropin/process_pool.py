@@ -38,6 +38,8 @@ __all__: list[str] = []
 _MAX_UNFINISHED: Final = 10_000
 #: The standard class divides a ``map`` in this way.
 _CHUNKS_PER_PROCESS: Final = 4
+#: A map waits this long for the submission of an earlier ``imap``, whose input may be endless.
+_MAX_TURN_S: Final = 1.0
 _STANDARD_ARGUMENTS: Final = ("processes", "initializer", "initargs", "maxtasksperchild", "context")
 
 #: The result's key in ``_cache``, an index, and a function with its arguments and keyword arguments.
@@ -83,7 +85,6 @@ class Pool(multiprocessing.pool.Pool):
     _state = INIT
     _cache: Any
     _processes: int
-    _task_handler: threading.Thread
     # The module of the pool that is replaced. See also ``Processes.dill_pickler``.
     _module: Any = multiprocessing.pool
     _pickler: Any = None
@@ -117,8 +118,8 @@ class Pool(multiprocessing.pool.Pool):
         self._delivering: Final = threading.RLock()
         #: The series of the ``map`` that a thread is submitting.
         self._mapping: Final = threading.local()
-        #: An entry for each map that the task handler has yet to submit.
-        self._feeds: Final[list[None]] = []
+        #: An event for each map that a thread has yet to submit.
+        self._feeds: Final[list[threading.Event]] = []
         self._is_unused = True
         super().__init__(processes, initializer, initargs, maxtasksperchild, context)
         self._handler_queue: Final = vars(self)["_taskqueue"]
@@ -217,10 +218,7 @@ class Pool(multiprocessing.pool.Pool):
         self._is_unused = False
         series = vars(self._mapping).pop("series", None) if set_length is None else Series(may_wait=True)
         if set_length is not None or self._may_defer(series):
-            self._feeds.append(None)
-            submit = self._submit if set_length is None else self._submit_lazy
-            steps = ((*task[:2], functools.partial(submit, task, series)) for task in tasks)
-            self._handler_queue.put((steps, functools.partial(_end_feed, weakref.ref(self), set_length)))
+            self._defer(tasks, series, set_length)
             return
         with contextlib.nullcontext() if series is None else self._core.scheduler.hold():
             for task in tasks:
@@ -234,7 +232,27 @@ class Pool(multiprocessing.pool.Pool):
         """Return whether the task handler submits a map, so that a signal cannot interrupt that."""
         if series is None or not series.may_wait:  # the program could change the arguments meanwhile
             return False
-        return self._core.starts_here and threading.current_thread() is not self._task_handler
+        return self._core.starts_here
+
+    def _defer(self, tasks: Iterable[_Task], series: Series | None, set_length: Callable[[int], None] | None) -> None:
+        submit = self._submit if set_length is None else self._submit_lazy
+        wanted = itertools.takewhile(lambda _: self._state != TERMINATE, tasks)
+        steps = ((*task[:2], functools.partial(submit, task, series)) for task in wanted)
+        earlier = self._feeds[-1:]
+        self._feeds.append(submitted := threading.Event())
+        item = steps, functools.partial(_end_feed, weakref.ref(self), submitted, set_length)
+        if earlier:
+            threading.Thread(target=self._feed_after, args=(*earlier, item), name="pool_imap", daemon=True).start()
+        else:
+            self._handler_queue.put(item)
+
+    def _feed_after(self, earlier: threading.Event, item: object) -> None:
+        """Run a second task handler for one map."""
+        earlier.wait(_MAX_TURN_S)
+        earlier.set()  # later maps need not wait for it again
+        vars(threading.current_thread())["_state"] = RUN
+        source = SimpleNamespace(get=[None, item].pop)
+        self._module.Pool._handle_tasks(source, self._quick_put, queue.SimpleQueue(), [], self._cache)
 
     def _submit_lazy(self, task: _Task, series: Any) -> None:
         while self._core.scheduler.unfinished >= _MAX_UNFINISHED and not self._core.scheduler.wait_for_room():
@@ -295,13 +313,16 @@ class _TaskQueue:
         return not self.qsize()
 
 
-def _end_feed(reference: weakref.ref[Pool], set_length: Callable[[int], None] | None, length: int) -> None:
+def _end_feed(
+    reference: weakref.ref[Pool], submitted: threading.Event, set_length: Callable[[int], None] | None, length: int
+) -> None:
     """Note that a map has been submitted. The task handler keeps this function, which must not keep the pool."""
-    if (pool := reference()) is not None:
-        pool._feeds.pop()
+    submitted.set()
+    if (pool := reference()) is not None and pool._state != TERMINATE:
+        pool._feeds.remove(submitted)
         pool._close_core()
-    if set_length is not None:
-        set_length(length)
+        if set_length is not None:
+            set_length(length)
 
 
 def _unwrap_pathos(function: Any) -> Any:

@@ -33,6 +33,13 @@ def test_ctrl_c_lets_calls_finish_and_clean_up(user):
                     wait()
             except KeyboardInterrupt:
                 print([future.exception() for future in futures], flush=True)
+        pool = multiprocessing.Pool(1, **IGNORE)
+        try:
+            SUBMITTED.release()
+            pool.map(work, range(5), 1)
+        except KeyboardInterrupt:
+            pool.close()
+            pool.join()
         """)
 
 
@@ -124,6 +131,16 @@ def test_programs_can_watch_the_backlog(user):
         with multiprocessing.Pool(1) as pool:
             print(pool.map(abs, [-1]), pool._taskqueue.qsize(), pool._taskqueue.empty())
         """)
+
+
+def test_a_blocked_imap_does_not_stop_other_maps(user):
+    done = user.run("""
+        import multiprocessing, queue
+        with multiprocessing.Pool(1) as pool:
+            blocked = pool.imap(abs, iter(queue.Queue().get, None))
+            print(list(pool.imap(abs, [-1])), pool.map(abs, [-2]))
+        """)
+    assert (done.stdout, done.stderr) == ("[1] [2]\n", "")
 
 
 def test_a_call_may_create_a_pool_but_joblib_starts_none(user):

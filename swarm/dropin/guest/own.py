@@ -13,6 +13,7 @@ import multiprocessing.pool
 import os
 import pickle
 import pkgutil
+import select
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -184,14 +185,18 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
     if setup.initializer is not None:
         _initialize(setup.initializer, setup)
     state[0] = Activity.IDLE
+    poller = select.poll()
+    poller.register(queue, select.POLLIN)
     with contextlib.suppress(EOFError, ConnectionError):
         for _ in itertools.islice(itertools.count(), setup.max_tasks):
-            with lock:
+            with lock._semlock:  # a signal's exception in the wrapper's methods would leave it locked
                 try:
                     state[0] = Activity.READING
-                    message = queue.recv_bytes()
-                finally:
+                    poller.poll()
+                except BaseException:  # the queue is intact, so another process can continue
                     state[0] = Activity.IDLE
+                    raise
+                message = queue.recv_bytes()
                 state[0] = int.from_bytes(message[:NUMBER_BYTES]) or Activity.IDLE
             if not message or state[1] or _is_orphan():
                 return

@@ -280,7 +280,7 @@ class ProcessLane(Lane):
 
     def _find_breakage(self, child: _Child, code: int) -> str | None:
         """Return the reason why the pool cannot continue after a process has ended."""
-        if child.activity == Activity.READING:  # it has not released the lock of the queue
+        if child.activity == Activity.READING:  # it has the queue's lock, or part of a message
             return _BROKEN
         if not self._setup.is_pool:
             # Programs terminate an executor's processes in order to stop all of its calls.
