@@ -161,7 +161,9 @@ class Pool(multiprocessing.pool.Pool):
 
     def join(self) -> None:
         """Wait for the calls. ``close`` or ``terminate`` must come first."""
-        super().join()
+        if self._state == RUN:
+            raise ValueError("Pool is still running")
+        vars(self)["_worker_handler"].join()  # it ends after the last callback
         self._core.close(wait=True)
 
     def map(self, func: Any, iterable: Any, chunksize: int | None = None) -> list[Any]:
