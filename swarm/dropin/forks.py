@@ -79,8 +79,10 @@ class Fork:
     def close(self) -> None:
         self._link.close()
 
-    def __del__(self) -> None:
-        self.close()
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        self._link.close()
+        if not is_finalizing():  # this module's globals may be gone by then
+            self.close()
 
 
 class Keeper(Fork):

@@ -96,6 +96,7 @@ CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool
 SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})")
 UNPICKLABLE_GLOBAL: Final = Obstacle(USED, "a global that cannot be pickled ({})")
 REDEFINED_CLASS: Final = Obstacle(USED, "a global that cannot be pickled, and refers to a class of earlier calls ({})")
+FREED_DEFINITION: Final = Obstacle(USED, "a function or class that the program has deleted since the pool was created")
 FAILED_PICKLING: Final = Obstacle(
     USED,
     "a value whose pickling crashes, hangs or needs too much memory",

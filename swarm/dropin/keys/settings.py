@@ -105,7 +105,7 @@ def _describe_libraries(
     """Return the fields and the description of each variable that the program may have set, or None if that fails."""
     try:
         named = _list_variables(frozenset(sources.items()), packages, len(sys.modules))
-        variables = named + program.list_changed_variables()
+        variables = named + program.list_changed_variables(sys.stdlib_module_names - packages)
         found = _describe(program, variables, sources)
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
         return None

@@ -110,12 +110,12 @@ class Globals:
                 self.state.digest_globals()
         return reasons.CHANGED_GLOBAL.about(self.state.changed[0]) if self.state.changed else None
 
-    def list_changed_variables(self) -> list[Variable]:
+    def list_changed_variables(self, unused: frozenset[str] = frozenset()) -> list[Variable]:
         """Return the libraries' variables that had changed for the keeper, or without one, that have changed by now."""
         with self.lock:
             if self._snapshot.keeper is None or self.is_released:
-                return list_changed()
-            return list(self._snapshot.keeper.call(None, list_changed))
+                return list_changed(unused=unused)
+            return list(self._snapshot.keeper.call(None, list_changed, unused))
 
     def run_as_inherited(self, function: Callable[[], Any]) -> Any:
         """Call a function in a branch of the keeper, or without one, in this process. It may raise ``ForkFailed``."""

@@ -76,7 +76,8 @@ class Change(NamedTuple):
         if self.variable.is_named:
             return False
         source = _read_package(self.variable)
-        return not all(f"'{text}'".encode(errors="replace") in source for text in texts if text)
+        encoded = [text.encode(errors="replace") for text in texts if text]
+        return not all(b"'%b'" % text in source or b"self.%b =" % text in source for text in encoded)
 
     def _is_harmless(self, text: str) -> bool:
         if len(text) < MIN_SECRET_CHARS:

@@ -14,7 +14,7 @@ import itertools
 import operator
 import os
 import sys
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
@@ -57,17 +57,18 @@ def watch_imports() -> None:
         _note_import(module)
 
 
-def list_changed(_snapshot: object = None) -> list[Variable]:
-    """Return the variables that have changed since their import, whoever has changed them."""
+def list_changed(_snapshot: object = None, unused: Container[str] = ()) -> list[Variable]:
+    """Return the variables that have changed since their import, apart from those of some packages."""
     changed = []
-    for module, values in _bindings.copy().items():
+    bindings = {name: one for name, one in _bindings.copy().items() if name.partition(".")[0] not in unused}
+    for module, values in bindings.items():
         namespace = get_namespace(module)
         for name, old in values.copy().items():
             new = namespace.get(name, old)
             if new is not old and _is_option(old, new):
                 changed.append(Variable(module, (name,), is_named=False))
     for variable, container, old in list(_containers.values()):
-        if _has_changed(container, old):
+        if variable.module in bindings and _has_changed(container, old):
             changed.append(variable)
     return [one for one in dict.fromkeys(changed) if is_library(one) and "cache" not in one.path[0].lower()]
 

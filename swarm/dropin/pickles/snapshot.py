@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, cast
 
+from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import is_named_type
 from swarm.dropin.encoding.pickling import CLASS_IDS, MAIN, Pickler, is_definition, is_harmless, track_class
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
@@ -124,7 +125,7 @@ class Snapshot:
         return cast(Reading, call_in_fork(lambda: _record(value, known, form), limits))
 
     def find_definitions(self, reading: Reading, value: object) -> list[object]:
-        """Return this process's definitions for the marks of a value. Raise ``ForkFailed`` if it has freed one."""
+        """Return this process's definitions for the marks of a value. Calls stay here if it has freed one."""
         if not self._values:
             self._values.update((id(one), one) for names in self.namespaces.values() for one in list(names.values()))
         found = {mark: self._values.get(mark[0]) for mark in reading.definitions}
@@ -137,7 +138,7 @@ class Snapshot:
                 found[_mark(one)] = one
                 missing.remove(_mark(one))
         if missing:
-            raise ForkFailed
+            raise NeedsThisMachine(reasons.FREED_DEFINITION)
         for one in found.values():
             if issubclass(type(one), type):
                 track_class(one)
@@ -214,7 +215,7 @@ def _record(value: object, known: Mapping[str, object], form: Form) -> Reading:
     started_at = time.thread_time()
     try:
         return reading._replace(result=form(value, known, note), took_s=time.thread_time() - started_at)
-    except MemoryError:
+    except (MemoryError, OSError):  # a fork lacks the program's open files
         raise ForkFailed from None
     except NeedsThisMachine as exc:
         return reading._replace(result=exc)

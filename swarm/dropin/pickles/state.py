@@ -94,7 +94,7 @@ class State:
         origin: An earlier state, whose bindings this one gets instead of the present ones. See ``follow``.
         copies_definitions: Calls have copies of the main module's functions and classes, as they are at that time.
         uses_keeper: Layers come from the snapshot's keeper, if it has one.
-        has_keys: The keys of calls depend on the fingerprints of its layers.
+        is_late: Its calls have started on the own lane, and have their keys from there.
 
     Attributes:
         modules: The modules that a process needs for the pickles so far.
@@ -120,7 +120,7 @@ class State:
         origin: State | None = None,
         copies_definitions: bool = False,
         uses_keeper: bool = False,
-        has_keys: bool = False,
+        is_late: bool = False,
     ) -> None:
         self.snapshot: Final[Snapshot] = Snapshot() if origin is None else origin.snapshot
         self.modules: Final[set[str]] = set()
@@ -142,11 +142,13 @@ class State:
         self._copies_definitions: Final = copies_definitions
         self._namespaces: Final = self.snapshot.namespaces
         self._uses_keeper: Final = uses_keeper and self.snapshot.keeper is not None
+        self._is_late: Final = is_late
+        self._unforkable: Final[set[Global]] = set()
         #: The keeper's branches for the present search, and for all layers. A branch exits when it is dropped.
         self._search_branch: Fork | None = None
         self._layer_branch: Fork | None = None
         #: The steps that a branch has pickled instead of ``_pickler``. See ``_pickle_script``.
-        self._skipped: Final[collections.deque[object]] = collections.deque(maxlen=None if has_keys else 0)
+        self._skipped: Final[collections.deque[object]] = collections.deque(maxlen=0 if is_late else None)
         #: The globals that a branch has pickled, by the IDs of their values.
         self._sent: Final[dict[int, Global]] = {}
         self._all_options: dict[str, Any]
@@ -250,9 +252,13 @@ class State:
 
     def preview(self, key: Global, value: object) -> bytes | None:
         """Return a global's pickle, if it has one, without adding what it uses."""
-        with contextlib.suppress(Exception):  # a __reduce__ method may raise anything
-            return State(origin=self, uses_keeper=True)._read_for_workers(key, value, _describe)
-        return None
+        state = State(origin=self, uses_keeper=True, is_late=self._is_late)
+        try:
+            return state._read_for_workers(key, value, _describe)
+        except NeedsThisMachine:
+            raise
+        except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+            return None
 
     def take_layer(self) -> Layer | None:
         """Return the globals that the calls so far use, and that no earlier layer has.
@@ -352,12 +358,16 @@ class State:
         return self._search_branch
 
     def _read_for_workers(self, key: Global, value: object, form: Form) -> bytes:
-        if (key, id(value)) not in _undigestible or not self._is_checked:
+        if self._is_late and (key, id(value)) in _undigestible:
+            raise NeedsThisMachine(reasons.FAILED_PICKLING)
+        if self._uses_keeper:
             with contextlib.suppress(ForkFailed):
-                if self._uses_keeper:
-                    return cast(bytes, self._read(key, value, form, SENDING_LIMITS))
-                return cast(bytes, form(value, self.snapshot.list_known(key), self._inspect))
-        raise NeedsThisMachine(reasons.FAILED_PICKLING)
+                return cast(bytes, self._read(key, value, form, SENDING_LIMITS))
+            self._search_branch = None
+            if self._is_late:
+                raise NeedsThisMachine(reasons.FAILED_PICKLING)
+            self._unforkable.add(key)  # some libraries hang in a fork, so the own lane could not run their calls
+        return cast(bytes, form(value, self.snapshot.list_known(key), self._inspect))
 
     def _pickle_values(self, values: Mapping[Global, object], prefix: bytes) -> bytes:
         """Return a prefix, and the steps that assign some globals and the new options."""
@@ -368,7 +378,7 @@ class State:
         self._skipped.extend([*steps.values(), *options])
         self._layer_branch = self._layer_branch or self.snapshot.keep().branch()
         try:
-            kept = list(filter(self.snapshot.is_kept, values))
+            kept = [key for key in values if key not in self._unforkable and self.snapshot.is_kept(key)]
             self._sent.update((id(values[key]), key) for key in kept if type(values[key]) not in _CONSTANT_TYPES)
             suffix = self._pickle_apart([*(step for key, step in steps.items() if key not in kept), *options])
             request = (kept, list(self._unpicklable), list_class_ids(), prefix, suffix)

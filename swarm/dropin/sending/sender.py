@@ -86,7 +86,7 @@ class Sender:
     def begin(self, program: Globals) -> None:
         """Let later calls have other globals."""
         self.program = program
-        self._state = State(self.swarm.check, origin=program.state, uses_keeper=True, has_keys=not self._is_late)
+        self._state = State(self.swarm.check, origin=program.state, uses_keeper=True, is_late=self._is_late)
         self._layers: list[Part] = []
         self._settings = self.swarm.read_settings(program)
         self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
