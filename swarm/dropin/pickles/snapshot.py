@@ -89,8 +89,9 @@ class Snapshot:
         return self.keeper
 
     def release(self) -> None:
-        for values in (self._values, *self.namespaces.values()):
-            values.clear()
+        self._values.clear()
+        for namespace in self.namespaces.values():
+            namespace.clear()
         self.initializer = None
         if self.keeper is not None:
             self.keeper.close()

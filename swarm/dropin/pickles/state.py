@@ -329,8 +329,8 @@ class State:
                 if present != digest:
                     self.changed.append(key)
                 if snapshot.is_inherited and _may_change(key, value) and snapshot.is_kept(key):
-                    return present + digest
-                return digest
+                    digest = present + digest
+                return bytes(digest)
         except ForkFailed:
             if not is_harmless(value, snapshot.list_known(key), check_portable):  # otherwise, the keeper has ended
                 _undigestible.add((key, id(value)))

@@ -69,3 +69,6 @@ with multiprocessing.Pool(2) as pool:
     print(set(pool.map(read_source, [Reading() for _ in ITEMS])))
 with multiprocessing.Pool(1) as pool:
     print([pool.apply(count, (item,)) for item in ITEMS])
+with multiprocessing.Pool(2, maxtasksperchild=1) as pool:
+    STATE.append(0)
+    print(pool.map(count, ITEMS, chunksize=1)[-1])
