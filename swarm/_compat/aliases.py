@@ -160,6 +160,7 @@ MOVED: Final = {
     "swarm.dropin.logs": "swarm.dropin.encoding.logs",
     "swarm.dropin.output": "swarm.dropin.receiving.output",
     "swarm.dropin.parts": "swarm.dropin.pickles.parts",
+    "swarm.dropin.pickles.shared_arguments": "swarm.dropin.guest.shared_objects",
     "swarm.dropin.pickling": "swarm.dropin.encoding.pickling",
     "swarm.dropin.places": "swarm.dropin.job.swarms",
     "swarm.dropin.restrictions": "swarm.dropin.pickles.restrictions",

@@ -11,7 +11,7 @@ of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with t
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
@@ -42,6 +42,9 @@ OBJECTS: Final = "$objects"
 ERROR: Final = "$error"
 #: The attribute of a reported exception that holds its packed copy.
 ERROR_COPY: Final = "_swarm_copy"
+#: One of these follows the results of calls that share objects. Only the first lets their chunk be divided.
+UNCHANGED: Final = "swarm-shared:unchanged"
+CHANGED: Final = "swarm-shared:changed"
 
 _NUMBER_PREFIX: Final = b"\nswarm-format:"
 _Function = TypeVar("_Function", bound=Callable[..., object])
@@ -51,6 +54,13 @@ def pin(function: _Function) -> _Function:
     """Make pickles name a function as ``FUNCTIONS`` does, whichever module defines it."""
     (function.__module__,) = (module for module, names in FUNCTIONS.items() if function.__name__ in names)
     return function
+
+
+def split_verdict(results: list[Any]) -> tuple[list[Any], bool | None]:
+    """Return the results of a group's calls, and whether it says ``UNCHANGED``. That is None if it has no verdict."""
+    if results and type(results[-1]) is str and results[-1] in (UNCHANGED, CHANGED):
+        return results[:-1], results[-1] == UNCHANGED
+    return results, None
 
 
 def add_format(calls: bytes) -> bytes:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
 import math
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
@@ -15,7 +17,7 @@ import attrs
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import CallPickler, Part
-from swarm.dropin.pickles.shared_arguments import Change
+from swarm.dropin.pickles.reducers import Reductions
 from swarm.dropin.resuming.runs import Attempt
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
 
@@ -36,9 +38,8 @@ class Series:
         may_wait: The program cannot tell if its submission waits for earlier calls.
         count: The number of calls that have been submitted.
         costs_s: The time that preparing one has taken, in each of the last pieces.
-        is_divisible: See ``Preparer.is_divisible``. It is None until that is known.
-        change: A change that its calls make to an object that those of a chunk share.
-        has_objects: They may share an object whose methods cannot be examined.
+        is_divisible: All checks so far have found its calls' shared objects unchanged. It is None before the first.
+        shared: The chunk that is being submitted, if its calls share objects.
         key: Identifies it. A lone call has None.
     """
 
@@ -49,10 +50,83 @@ class Series:
     count: int = 0
     costs_s: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=2))
     is_divisible: bool | None = None
-    change: Change | None = None
-    has_objects: bool = False
+    shared: SharedChunk | None = None
     pickler: CallPickler | None = None
     key: object = attrs.field(factory=object)
+
+    def end_chunk(self) -> None:
+        self.shared = None
+        if self.pickler is not None:
+            self.pickler.end_chunk()
+            if not self.is_frozen:
+                self.pickler.forget()
+
+
+@attrs.define(eq=False)
+class SharedChunk:
+    """A chunk whose calls share a mutable object, so that each may depend on those before it.
+
+    Each of its groups starts with new copies of the shared objects. That is right if the earlier groups have left
+    theirs unchanged, so its calls are delivered in order. The own lane runs only the next ones, and after a change goes
+    on to the end of the chunk. Workers may run later ones in advance.
+
+    Attributes:
+        parts: The function and the shared objects.
+        items: The pickle of ``Chunk.items``, which refers to those.
+        size: The number of calls.
+        is_starred: See ``Chunk``. It is None if each item has its own function.
+        is_opaque: A digest may miss changes to the objects.
+        originals: The calls, if loky pickles them.
+        pending: The calls that have not finished, in order.
+        held: The functions that deliver those whose outcomes have arrived.
+        changed_at: The offset of the first call of a group that has changed the objects, and whose results count.
+        superseded_at: The offset from which the own lane has delivered the values together with an earlier group.
+        failed_at: The offset of the first call that has failed. No later one runs.
+        exposed_until: The offset after the last call that a worker which is not isolated has got.
+    """
+
+    series: Series
+    parts: Sequence[Part]
+    items: Part
+    size: int
+    is_starred: bool | None
+    is_opaque: bool
+    originals: Sequence[Invocation] = ()
+    changed_at: int = sys.maxsize
+    superseded_at: int = sys.maxsize
+    failed_at: int = sys.maxsize
+    exposed_until: int = 0
+    pending: collections.deque[Call] = attrs.field(factory=collections.deque)
+    held: dict[Call, Callable[[], None]] = attrs.field(factory=dict)
+
+    @property
+    def is_divisible(self) -> bool | None:
+        return False if self.is_opaque else self.series.is_divisible
+
+    def record(self, is_unchanged: bool | None) -> None:
+        """Note a group's verdict, if it has one."""
+        if is_unchanged is not None and self.series.is_divisible is not False:
+            self.series.is_divisible = is_unchanged
+
+    def accept(self, start: int, count: int, is_unchanged: bool | None) -> bool:
+        """Return whether the results of consecutive calls may count, provided that those before them change nothing."""
+        if is_unchanged and not self.is_opaque:
+            return True
+        if start + count == self.size:
+            self.changed_at = min(self.changed_at, start)
+        return start + count == self.size
+
+    def remove(self, call: Call, *, is_success: bool) -> None:
+        """Note that a call has finished."""
+        if not is_success:
+            self.failed_at = min(self.failed_at, call.offset)
+        self.pending.remove(call)
+
+    def release(self) -> None:
+        """Deliver the held calls whose turn has come. Several threads may do this at once."""
+        with contextlib.suppress(IndexError):  # no call is left
+            while deliver := self.held.pop(self.pending[0], None):
+                deliver()
 
 
 @attrs.frozen(eq=False)
@@ -188,8 +262,9 @@ class Call:
         is_staying: Only the own lane may run it.
         original: Its objects, if loky pickles them.
         copied: The indexes of those ``parts`` that it must not share with the call before it.
-        change: See ``Series``. Its result then depends on the earlier calls of its chunk.
-        offset: Its index in its piece, which is its whole chunk if it has a ``change``.
+        shared: Its chunk, if that shares objects.
+        offset: Its index in its chunk.
+        reductions: Those of its ``original``.
     """
 
     context: Context
@@ -212,8 +287,9 @@ class Call:
     is_staying: bool = False
     original: Invocation | Chunk | None = None
     copied: tuple[int, ...] = ()
-    change: Change | None = None
+    shared: SharedChunk | None = None
     offset: int = 0
+    reductions: Reductions | None = None
 
     @property
     def is_prepared(self) -> bool:
@@ -221,19 +297,30 @@ class Call:
 
     @property
     def is_wanted(self) -> bool:
+        if self.shared is not None and self.offset >= min(self.shared.superseded_at, self.shared.failed_at):
+            return False
         return self.receiver.wants(self.index)
+
+    @property
+    def is_next(self) -> bool:
+        """Whether all calls have finished on whose shared objects this unfinished one depends."""
+        return self.shared is None or self.shared.pending[0] is self
 
     def finish(self, is_success: bool, value: Any) -> None:
         """Pass on a value or an exception. Calls that are not prepared have a list of values."""
         if is_success and not self.is_prepared:
             self.receiver.finish_many(self.index, value)
             return
-        for index in range(self.index, self.index + self.count):
+        for index in self._list_indexes():
             self.receiver.finish(index, is_success, value)
 
     def cancel(self) -> None:
-        for index in range(self.index, self.index + self.count):
+        for index in self._list_indexes():
             self.receiver.cancel(index)
+
+    def _list_indexes(self) -> range:
+        is_superseded = self.shared is not None and self.offset >= self.shared.superseded_at
+        return range(0) if is_superseded else range(self.index, self.index + self.count)
 
 
 def finish_future(future: CallFuture[Any], _index: int, is_success: bool, value: Any) -> None:

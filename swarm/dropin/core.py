@@ -169,11 +169,6 @@ class Core:
                 self._stay_here("The pool", exc)
         return self.own.size
 
-    def changes_shared(self, chunk: Chunk) -> bool:
-        """Return whether the calls of a chunk change an object that they share."""
-        with self._lock:
-            return self._preparer.search(chunk)[1] is not None
-
     def check_initializer(self) -> None:
         """Start the own lane if the initializer needs this machine. Some programs do all of their work in that."""
         if self._sender is not None and self._pool.processes.initializer is not None:
@@ -199,24 +194,24 @@ class Core:
         self._holder.note_busy()
         start = 0
         while start < len(chunk.items):
-            is_prepared, size = self._plan(chunk, series)
-            part = chunk if size >= len(chunk.items) and not start else chunk.cut(start, start + size)
-            piece = Piece(part, number, receiver, first_index + start, series)
+            is_prepared, size = self._plan(chunk, start, series)
+            piece = Piece(chunk, range(len(chunk.items))[start : start + size], number, receiver, first_index, series)
             try:
                 with self._lock:
-                    calls, failures = self._build_calls(piece, is_prepared=is_prepared)
-                    series.count += len(part.items)
+                    piece, calls, failures = self._build_calls(piece, is_prepared=is_prepared)
+                    series.count += len(piece.offsets)
                     destination = self._get_destination()
                     self.scheduler.reserve(calls)
             finally:
                 if not self._holder.is_needed and not self.scheduler.unfinished:  # another thread has closed the pool
                     self._holder.note_idle()
+            if series.shared is not None:
+                series.shared.pending.extend(calls)
             destination.add(calls)
             for index, error in failures.items():
                 receiver.finish(index, False, error)
-            start += size
-        if series.pickler is not None and not series.is_frozen:
-            series.pickler.forget()
+            start += len(piece.offsets)
+        series.end_chunk()
 
     def close(self, *, wait: bool, cancel: bool = False, error: BaseException | None = None) -> None:
         """Accept no more calls. With ``cancel``, cancel those that have not started. ``error`` is the reason."""
@@ -280,18 +275,19 @@ class Core:
             self._helpers.on_poll = scheduler.poll
         return scheduler
 
-    def _plan(self, chunk: Chunk, series: Series) -> tuple[bool, int]:
+    def _plan(self, chunk: Chunk, start: int, series: Series) -> tuple[bool, int]:
         """Return whether to prepare a chunk's next calls, and how many to take."""
         if not self.starts_here:
             return True, len(chunk.items)
-        is_prepared, size = self._planner.plan(chunk, series, can_prepare=not self._shares_objects)
+        is_prepared, size = self._planner.plan(chunk, start, series, can_prepare=not self._shares_objects)
         self.is_preparing = is_prepared
         is_single = chunk.function is None or not series.has_chunks
         if is_single and not (is_prepared or self._shares_objects or self.own.uses_loky):
             self.shortcut.open(chunk.get_function(), name_function(chunk.get_function()))
         return is_prepared, size
 
-    def _build_calls(self, piece: Piece, *, is_prepared: bool) -> tuple[list[Call], dict[int, Exception]]:
+    def _build_calls(self, piece: Piece, *, is_prepared: bool) -> tuple[Piece, list[Call], dict[int, Exception]]:
+        """Return the piece that was taken, which may be larger, with its calls and their errors."""
         if self._error is not None:
             raise self._error.with_traceback(None)
         series = piece.series
@@ -300,11 +296,12 @@ class Core:
         if is_prepared and not self._shares_objects:
             calls, failures = self._prepare(piece)
             if calls or (failures and not self.starts_here):
-                return calls, failures
+                return piece, calls, failures
+            piece = piece._replace(offsets=range(piece.offsets.start, len(piece.chunk.items)))
         calls, failures = self._pickle_together(piece)  # the standard pickler may know more types
         if failures and not (is_prepared or self._shares_objects):  # ours knows lambdas
             return self._build_calls(piece, is_prepared=True)
-        return calls, failures
+        return piece, calls, failures
 
     def _get_destination(self) -> Replay | Scheduler:
         if self._recorder.is_resumed and self._replay is None:
@@ -335,15 +332,13 @@ class Core:
             return [], {}
 
     def _pickle_together(self, piece: Piece) -> tuple[list[Call], dict[int, Exception]]:
-        size = len(piece.chunk.items)
         calls = []
         failures: dict[int, Exception] = {}
-        step = size if piece.series.has_chunks else 1
-        for start in range(0, size, step):
+        step = len(piece.offsets) if piece.series.has_chunks else 1
+        for start in piece.offsets[::step]:
             index = piece.first_index + start
-            part = piece if step == size else piece._replace(chunk=piece.chunk.cut(start, start + 1), first_index=index)
             try:
-                calls.append(self._preparer.pickle_together(part))
+                calls.append(self._preparer.pickle_together(piece._replace(offsets=range(start, start + step))))
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
                 failures |= dict.fromkeys(range(index, index + step), exc)
         return calls, failures

@@ -27,6 +27,7 @@ from swarm.dropin.guest.layers import is_child
 from swarm.dropin.loading import Reference
 from swarm.dropin.names import name_function
 from swarm.dropin.options import Options, parse_options
+from swarm.dropin.pickles.reducers import REPEATERS
 from swarm.dropin.placement import Placement, choose_placement
 from swarm.dropin.preparing import MAX_HELD_BYTES
 from swarm.errors import TaskError
@@ -286,6 +287,8 @@ class ForkingBackend(SwarmBackend):
         future.add_done_callback(self._own_tasks.discard)
         batch = BatchedCalls([(_RUN_IN_POOL, (task,), {})], self.get_nested_backend())
         finish = functools.partial(_finish_in_pool, future)
+        queue = self._standard._pool._inqueue
+        queue._reducers = REPEATERS | queue._reducers
         self._standard._pool.apply_async(batch, callback=finish, error_callback=finish)
         return future
 

@@ -61,6 +61,14 @@ NOTICES: Final = Notices(
 )
 
 
+def warn_of_divided_chunk(function: str) -> None:
+    add_caveat(
+        f"calls of {function}() have run twice, first on a worker that is not isolated, "
+        "because one may have changed an object that its chunk shares.",
+        "To keep each chunk in one process, pass a chunksize.",
+    )
+
+
 def add_caveat(difference: str, remedy: str = "") -> None:
     """Warn of a difference that matters only if a worker's result counts."""
     message = f"Results may differ: {difference}\n{remedy}".rstrip()

@@ -10,6 +10,7 @@ from swarm.dropin.calls import Series
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.names import name_function
+from swarm.dropin.pickles.parts import are_scalars, holds_state
 from swarm.dropin.preparing import MAX_HELD_BYTES, Preparer
 from swarm.dropin.scheduler import Scheduler
 
@@ -42,8 +43,8 @@ class Planner:
         self._preparer: Final = preparer
         self._is_resumed: Final = is_resumed
 
-    def plan(self, chunk: Chunk, series: Series, *, can_prepare: bool) -> tuple[bool, int]:
-        """Return whether to prepare a chunk's next calls, and how many to take.
+    def plan(self, chunk: Chunk, start: int, series: Series, *, can_prepare: bool) -> tuple[bool, int]:
+        """Return whether to prepare a chunk's calls from ``start``, and how many to take.
 
         If the program cannot tell, this first waits for room, so that the timings are recent and memory is bounded.
         """
@@ -52,25 +53,29 @@ class Planner:
             call_s = self._scheduler.estimate_call_s(name)
             is_full = self._scheduler.held_bytes > MAX_HELD_BYTES
             must_spill = is_full and not series.may_wait  # only prepared calls can leave memory
-            is_prepared = can_prepare and (must_spill or self._is_worthwhile(chunk, series, call_s))
+            is_prepared = can_prepare and (must_spill or self._is_worthwhile(chunk, start, series, call_s))
             must_wait = series.may_wait and (is_full or not is_prepared)
             if not must_wait or self._scheduler.wait_for_room():
                 break
         if not can_prepare:
             return False, len(chunk.items)
-        return is_prepared, self._choose_size(chunk, series, 0.0 if is_prepared else call_s)
+        return is_prepared, self._choose_size(chunk, start, series, 0.0 if is_prepared else call_s)
 
-    def _choose_size(self, chunk: Chunk, series: Series, unprepared_call_s: float) -> int:
+    def _choose_size(self, chunk: Chunk, start: int, series: Series, unprepared_call_s: float) -> int:
         whole = len(chunk.items)
-        if whole == 1 or not self._preparer.is_divisible(chunk, series):
+        if whole <= _MAX_PIECE or self._is_resumed or not series.has_chunks or self._preparer.is_fixed(series):
             return whole
-        if not unprepared_call_s or not series.has_chunks:
+        if not unprepared_call_s:
             return _MAX_PIECE
         if chunk.function is None:  # joblib has chosen its size from the timings
             return whole
+        if series.shared is not None:
+            return whole
+        if not (start or _is_plain(chunk)):  # only preparing would show what its calls share
+            return whole
         return max(_MAX_PIECE, min(series.count, int(_PIECE_S / unprepared_call_s)))
 
-    def _is_worthwhile(self, chunk: Chunk, series: Series, call_s: float) -> bool:
+    def _is_worthwhile(self, chunk: Chunk, start: int, series: Series, call_s: float) -> bool:
         if self._is_resumed or self._own.has_appended:  # a repeated call would append again
             return True
         array_s = 0.0
@@ -83,9 +88,14 @@ class Planner:
             cost_s = max(cost_s, min(series.costs_s))
         count = len(chunk.items) if series.has_chunks else 1
         cost_s += _CALL_COST_S + _GROUP_COST_S / count
-        if cost_s < _MAX_SHARE * call_s or _spend_allowance(cost_s * min(len(chunk.items), _MAX_PIECE)):
+        pickled = _MAX_PIECE if start else len(chunk.items)  # the first piece searches all calls for shared objects
+        if cost_s < _MAX_SHARE * call_s or _spend_allowance(cost_s * pickled):
             return True
         return not self._own.has_all_names(self._preparer.program)  # the standard pickles would name what it lacks
+
+
+def _is_plain(chunk: Chunk) -> bool:
+    return not holds_state(chunk.function) and are_scalars(chunk.items)
 
 
 def _spend_allowance(cost_s: float) -> bool:

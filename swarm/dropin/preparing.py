@@ -6,36 +6,22 @@ costs some microseconds, so calls that are hardly longer are pickled together in
 
 from __future__ import annotations
 
-import contextlib
-import dataclasses
-import enum
-import functools
-import inspect
 import itertools
 import pickle
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from cachetools import LRUCache
-
-from swarm.dropin import reasons
-from swarm.dropin.calls import Call, Context, Receiver, Series
-from swarm.dropin.encoding.pickling import is_definition, reduce_for_loky
+from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.keys.fingerprints import Basis, list_dependencies
 from swarm.dropin.keys.inheritance import Inheritance
 from swarm.dropin.lanes.own import OwnLane
-from swarm.dropin.names import name_function, unwrap_partial
-from swarm.dropin.notices import NOTICES, add_caveat
+from swarm.dropin.names import name_function
 from swarm.dropin.pickles.copies import Copies
-from swarm.dropin.pickles.effects import changes_when_used
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
-from swarm.dropin.pickles.reducers import reduce_argument
-from swarm.dropin.pickles.shared_arguments import MAX_MEMBERS, Change, describe_shape, find_change, list_shared
-from swarm.dropin.placement import Placement
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError, SwarmError
@@ -50,27 +36,20 @@ __all__: list[str] = []
 #: While the pickles of unfinished calls take more memory than this, large arguments are uploaded or moved to a file.
 MAX_HELD_BYTES: Final = 128_000_000
 _MAX_CONTEXTS: Final = 16
-#: The modules of random number generators, as pickles have them.
-_GENERATORS: Final = (b"\x8c\x06random", b"numpy.random")
-#: The packages whose objects calls take as plain input.
-_DATA_PACKAGES: Final = frozenset({"argparse", "builtins", "datetime", "numpy", "pandas", "pathlib", "scipy", "types"})
-#: Only this much of a shared argument is examined.
-_MAX_DEPTH: Final = 2
-#: This many calls of a map's first chunk show what its calls share.
-SAMPLE_CALLS: Final = 50
-_MAX_SHAPES: Final = 64
 
 
 class Piece(NamedTuple):
     """Consecutive calls of a chunk.
 
     Attributes:
-        chunk: The calls.
-        number: Their chunk's number.
-        first_index: The index of the first for ``receiver``.
+        chunk: The whole chunk.
+        offsets: The indexes of the calls in that.
+        number: Its number.
+        first_index: The index of its first call for ``receiver``.
     """
 
     chunk: Chunk
+    offsets: range
     number: int
     receiver: Receiver
     first_index: int
@@ -98,8 +77,6 @@ class Preparer:
         self._parts: Final = Parts()
         self._copies: Final = Copies()
         self._tracker: Tracker | None = None
-        #: A sampler makes thousands of short maps, so their source is searched once for each shape of a call.
-        self._changes: Final[LRUCache[object, Change | None]] = LRUCache(_MAX_SHAPES)
         self.begin(program)
 
     def begin(self, program: Globals) -> None:
@@ -109,25 +86,9 @@ class Preparer:
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
 
-    def is_divisible(self, chunk: Chunk, series: Series) -> bool:
-        """Return whether a chunk's calls may run in different processes.
-
-        A standard pool gives them one copy of their function and arguments, so a call can leave state for the next.
-        """
-        is_timed = chunk.function is None and not series.has_chunksize  # joblib's batches differ in each run
-        if series.is_divisible is None and len(chunk.items) > 1 and series.has_chunks and not is_timed:
-            self._examine(chunk, series)
-        if series.has_chunksize or self._pool.processes.max_calls_per_child is not None:  # workers count tasks
-            return False
-        return series.is_divisible is not False
-
-    def search(self, chunk: Chunk) -> tuple[list[object], Change | None]:
-        """Return the arguments that the first calls of a chunk share, and a change to those or to their function."""
-        shared = []
-        with contextlib.suppress(Exception):  # the program's objects may raise anything
-            shared = list_shared(chunk.items[:SAMPLE_CALLS])
-            return shared, None if _has_iterators(chunk) else self._find_change(chunk, shared)
-        return shared, None
+    def is_fixed(self, series: Series) -> bool:
+        """Return whether each chunk must be one task. With ``maxtasksperchild``, processes count those."""
+        return series.has_chunksize or self._pool.processes.max_calls_per_child is not None
 
     def prepare(self, piece: Piece, sender: Sender | None, held_bytes: int) -> tuple[list[Call], dict[int, Exception]]:
         """Return a piece's calls, and the errors of those that cannot be pickled. Without a sender, they start here.
@@ -140,25 +101,23 @@ class Preparer:
         series = piece.series
         started_at = time.thread_time()
         pickler = self._get_pickler(piece.chunk, series)
-        is_fixed = not self.is_divisible(piece.chunk, series)
-        is_alone = self._is_metered and not series.has_chunksize
-        sent = None if sender is None else sender.remote_state
-        shared = _select_shared(piece.chunk, series)
-        is_staying = sender is None and not self._pool.placement.starts_here
-        is_staying |= series.change is not None and series.change.is_returned and self._pool.placement.falls_back
         calls = []
         failures = {}
-        for offset in range(len(piece.chunk.items)):
+        for offset in piece.offsets:
+            is_full = held_bytes > MAX_HELD_BYTES
             try:
-                invocation = piece.chunk.get_invocation(offset)
                 with self.program.lock:
-                    parts, data = pickler.dumps(*invocation, shared)
+                    self._begin_call(piece, offset, pickler, is_full=is_full)
+                    invocation = piece.chunk.get_invocation(offset)
+                    parts, data = pickler.dumps(*invocation)
             except NeedsThisMachine:
                 raise
             except Exception as exc:  # noqa: BLE001 -- a __reduce__ method may raise anything
-                failures[piece.first_index + offset] = _wrap_as_loky(exc) if self._is_loky else exc
+                error = _wrap_as_loky(exc) if self._is_loky else exc
+                if series.has_chunks:  # they fail together, as in a standard pool
+                    return [], {piece.first_index + one: error for one in piece.offsets}
+                failures[piece.first_index + offset] = error
                 continue
-            is_full = held_bytes > MAX_HELD_BYTES
             if sender is None:
                 context, size_bytes = self._keep(invocation, parts, series, is_full=is_full)
             else:
@@ -172,26 +131,32 @@ class Preparer:
                 piece.receiver,
                 piece.first_index + offset,
                 piece.number if series.has_chunks else next(self.chunks),
-                is_fixed,
-                is_alone,
+                self.is_fixed(series),
+                self._is_alone(series),
                 len(data) + size_bytes,
                 series.key,
-                is_staying=is_staying,
-                original=invocation if self._own.uses_loky else None,
+                is_staying=self._must_run_here(sender),
                 copied=pickler.copied,
-                change=series.change,
+                shared=series.shared,
                 offset=offset,
             )
+            if self._own.uses_loky:
+                call.original = invocation
+                call.reductions = pickler.reductions
             calls.append(call)
-            self._inheritance.identify(call, invocation, sent)
+            self._inheritance.identify(call, invocation, None if sender is None else sender.remote_state)
         if series.count:  # the first call also pays for the search for globals
-            series.costs_s.append((time.thread_time() - started_at) / len(piece.chunk.items))
+            series.costs_s.append((time.thread_time() - started_at) / len(piece.offsets))
         return calls, failures
 
     def pickle_together(self, piece: Piece) -> Call:
         """Return one call for all of a piece. The errors of the standard pickler pass through."""
-        chunk = piece.chunk
-        data = b"" if self._own.uses_loky else self._own.pickle_chunk(chunk)
+        series = piece.series
+        chunk = piece.chunk.cut(piece.offsets.start, piece.offsets.stop)
+        reductions = None if series.pickler is None else series.pickler.reductions
+        data = b"" if self._own.uses_loky or series.shared else self._own.pickle_chunk(chunk, reductions)
+        if series.pickler is not None and not series.has_chunks:
+            series.pickler.end_chunk()
         name = name_function(chunk.get_function())
         self._inheritance.note_unprepared(name)
         if (context := self._contexts.get((name,))) is None:
@@ -202,65 +167,59 @@ class Preparer:
             data,
             None,
             piece.receiver,
-            piece.first_index,
+            piece.first_index + piece.offsets.start,
             piece.number,
             is_fixed=True,
             is_alone=True,
             size_bytes=len(data),
-            map_key=piece.series.key,
+            map_key=series.key,
             count=len(chunk.items),
             is_staying=True,
             original=chunk if self._own.uses_loky else None,
+            shared=series.shared,
+            offset=piece.offsets.start,
+            reductions=reductions if self._own.uses_loky else None,
         )
+
+    def _is_alone(self, series: Series) -> bool:
+        """Return whether each call is a task, because rewards and spot checks are for tasks."""
+        if series.has_chunksize:
+            return False
+        if series.shared is not None and series.shared.is_divisible is False:
+            return False
+        return self._is_metered
+
+    def _must_run_here(self, sender: Sender | None) -> bool:
+        if self._pool.placement.starts_here:
+            return False  # workers may be offered the call later
+        return sender is None  # workers could not take it
 
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
-            reducer = reduce_argument if chunk.scope is None and not self._is_loky else reduce_for_loky
-            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, reducer)
+            is_joblib = self._is_loky or chunk.scope is not None
+            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, is_joblib=is_joblib)
         return series.pickler
 
-    def _examine(self, chunk: Chunk, series: Series) -> None:
-        """Find out from a map's first chunk whether its calls can leave state for each other."""
-        shared, series.change = self.search(chunk)
-        series.has_objects = self._pool.placement.starts_here and not all(map(_is_data, shared))
-        if series.change is not None or series.has_objects:
-            series.is_divisible = False
-        elif self._pool.placement.starts_here and not series.has_chunksize:
-            series.is_divisible = not _has_iterators(chunk) and self._is_stateless(chunk, series)
-        else:
-            series.is_divisible = True
-        if series.change is not None and series.change.is_returned:
-            self._report_returned(name_function(chunk.get_function()), series.change.name)
-
-    def _find_change(self, chunk: Chunk, shared: list[object]) -> Change | None:
-        function, args, kwargs = chunk.get_invocation(0)
-        if not shared and is_definition(function):
-            return None
-        shape = describe_shape([function, *args, kwargs]), describe_shape(shared)
-        if shape not in self._changes:
-            self._changes[shape] = find_change(function, args, kwargs, [function, *shared])
-        return self._changes[shape]
-
-    def _report_returned(self, function: str, name: str) -> None:
-        """Explain calls whose results are one object in a standard pool. A worker copies each result at once."""
-        obstacle = reasons.RETURNED_ARGUMENT.about(name)
-        if self._pool.placement.falls_back:
-            NOTICES.add(obstacle.explain(f"{function}()"))
-        elif self._pool.placement is not Placement.HERE:
-            add_caveat(f"{function}() changes and returns {name}, which the calls of a chunk share.", obstacle.remedy)
-
-    def _is_stateless(self, chunk: Chunk, series: Series) -> bool:
-        function = unwrap_partial(chunk.function)
-        if not (is_definition(function) or inspect.ismethoddescriptor(function) or type(function).__name__ == "ufunc"):
-            return False
-        if not all(map(_is_data, _list_bound(chunk.function))):
-            return False
-        try:
-            with self.program.lock:
-                parts, data = self._get_pickler(chunk, series).dumps(*chunk.get_invocation(0))
-        except Exception:  # noqa: BLE001 -- the standard pickler gets the whole chunk
-            return False
-        return not any(name in pickled for pickled in (data, *map(Part.read, parts)) for name in _GENERATORS)
+    def _begin_call(self, piece: Piece, offset: int, pickler: CallPickler, *, is_full: bool) -> None:
+        """Before the first call of a chunk, find the objects that its calls share."""
+        chunk = piece.chunk
+        series = piece.series
+        if not series.has_chunks:
+            if offset > piece.offsets.start:
+                pickler.end_chunk()
+            return
+        if offset or len(chunk.items) == 1 or series.shared is not None:
+            return
+        if chunk.function is None and not series.has_chunksize:
+            return  # joblib's batches differ in each run, so no program can rely on them
+        if shared := pickler.share(chunk.get_function(), chunk.items):
+            parts, data = shared
+            items = Part(b"", data, len(data))
+            self._hold([items], is_full=is_full)
+            form = None if chunk.function is None else chunk.is_starred
+            series.shared = SharedChunk(series, parts, items, len(chunk.items), form, pickler.has_own_hooks)
+            if self._own.uses_loky:
+                series.shared.originals = list(map(chunk.get_invocation, range(len(chunk.items))))
 
     def _send(
         self,
@@ -279,7 +238,7 @@ class Preparer:
         except ConfigurationError as exc:
             raise UnsendableCall(exc) from None
         shipment = sender.ship(name, series.key, invocation)
-        sender.share(parts, is_full=is_full)
+        sender.share(parts, is_full=is_full, is_shared=series.shared is not None)
         size_bytes = sum(part.inline_bytes for part in parts if part.inline_bytes >= MIN_PART_BYTES)
         key = (parts[0], shipment)
         if key not in self._contexts:
@@ -297,6 +256,14 @@ class Preparer:
             self._tracker = self._tracker or Tracker(self._pool.layout)
             with LOCK:
                 self._pool.recorder.observe_files(self._tracker, self._tracker.find_changes(series.key, invocation))
+        key = (parts[0],)
+        if key not in self._contexts:
+            fingerprint = self._fingerprint + parts[0].fingerprint
+            self._remember(key, Context(name_function(invocation[0]), parts[0], self.program, fingerprint))
+        return self._contexts[key], self._hold(parts, is_full=is_full)
+
+    def _hold(self, parts: Sequence[Part], *, is_full: bool) -> int:
+        """Keep some parts for the own lane, and return the memory that the new ones take."""
         size_bytes = 0
         for part in parts:
             if part.size_bytes >= MIN_PART_BYTES and not part.is_held:
@@ -305,11 +272,7 @@ class Preparer:
                     part.data = None
                 else:
                     size_bytes += part.size_bytes
-        key = (parts[0],)
-        if key not in self._contexts:
-            fingerprint = self._fingerprint + parts[0].fingerprint
-            self._remember(key, Context(name_function(invocation[0]), parts[0], self.program, fingerprint))
-        return self._contexts[key], size_bytes
+        return size_bytes
 
     def _remember(self, key: tuple[object, ...], context: Context) -> None:
         if len(self._contexts) > _MAX_CONTEXTS:  # each holds a function's pickle
@@ -337,39 +300,6 @@ class Preparer:
         dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
         self._contexts.clear()
-
-
-def _has_iterators(chunk: Chunk) -> bool:
-    """Return whether the arguments of a call can be read only once."""
-    return chunk.is_starred and changes_when_used(chunk.items[0])
-
-
-def _select_shared(chunk: Chunk, series: Series) -> list[object]:
-    """Return the arguments of which a chunk's calls need one copy. No call can tell if the others are copied."""
-    if series.change is not None:
-        return list_shared(chunk.items)
-    return [one for one in list_shared(chunk.items) if not _is_data(one)] if series.has_objects else []
-
-
-def _list_bound(function: object) -> Iterator[object]:
-    while isinstance(function, functools.partial):
-        yield from (*function.args, *function.keywords.values())
-        function = function.func
-
-
-def _list_members(value: object) -> list[object]:
-    if type(value) is dict:
-        return list(itertools.islice(value.values(), MAX_MEMBERS))
-    return list(value[:MAX_MEMBERS]) if isinstance(value, tuple | list) else []
-
-
-def _is_data(value: object, depth: int = 0) -> bool:
-    """Return whether a value only holds data. The methods of other objects may change them, as a counter's do."""
-    if members := _list_members(value):
-        return depth == _MAX_DEPTH or all(_is_data(member, depth + 1) for member in members)
-    package = type(value).__module__.partition(".")[0]
-    is_record = dataclasses.is_dataclass(value) or isinstance(value, enum.Enum)
-    return is_record or is_definition(value) or (package in _DATA_PACKAGES and not hasattr(type(value), "__next__"))
 
 
 def _wrap_as_loky(error: Exception) -> Exception:

@@ -15,7 +15,7 @@ import multiprocessing.pool
 import queue
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from multiprocessing.context import BaseContext
 from multiprocessing.pool import CLOSE, INIT, RUN, TERMINATE
@@ -28,7 +28,6 @@ from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.guest.own import Chunk
 from swarm.dropin.options import parse_options
-from swarm.dropin.preparing import SAMPLE_CALLS
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
 
@@ -62,21 +61,6 @@ class _RemoteProcess:
 
     def is_alive(self) -> bool:
         return bool(self._pool._state == RUN or (self._pool._state == CLOSE and self._pool._cache))
-
-
-class _Previewed:
-    """The input of a ``map``, whose first items have been read."""
-
-    def __init__(self, iterable: Any, count: int) -> None:
-        self._size: Final = len(iterable)
-        self._rest: Final = iter(iterable)
-        self.first: Final = list(itertools.islice(self._rest, count))
-
-    def __len__(self) -> int:
-        return self._size
-
-    def __iter__(self) -> Iterator[Any]:
-        return itertools.chain(self.first, self._rest)
 
 
 class Pool(multiprocessing.pool.Pool):
@@ -135,7 +119,6 @@ class Pool(multiprocessing.pool.Pool):
 
     @property
     def _pool(self) -> Sequence[Any]:
-        """The base class chooses the size of its chunks from the length of this."""
         if self._state == INIT:  # its threads must leave the processes to the lanes
             return []
         count = self._core.count_processes()
@@ -185,12 +168,8 @@ class Pool(multiprocessing.pool.Pool):
         is_frozen = type(iterable) in (list, tuple, range)
         count = MapCount(len(iterable))
         series = Series(has_chunksize=(chunksize or 1) > 1, is_frozen=is_frozen, may_wait=may_wait, key=count)
-        if chunksize is None and not self._core.starts_here and self._state == RUN:
-            # Chunks follow the number of the workers' processes, unless the results depend on their size.
-            standard_size = math.ceil(len(iterable) / (_CHUNKS_PER_PROCESS * self._processes))
-            iterable = _Previewed(iterable, min(max(standard_size, 2), SAMPLE_CALLS))
-            if self._core.changes_shared(Chunk(iterable.first, func, is_starred=mapper is self._module.starmapstar)):
-                chunksize = standard_size
+        if chunksize is None:  # the base class would count the workers' processes
+            chunksize = math.ceil(len(iterable) / (_CHUNKS_PER_PROCESS * self._core.own.size))
         self._mapping.series = series
         try:
             return super()._map_async(func, iterable, mapper, chunksize, *callbacks)  # type: ignore[misc]

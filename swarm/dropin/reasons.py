@@ -118,9 +118,6 @@ DIVERGING_SETTING: Final = Obstacle(USED, "a setting that new interpreters may h
 UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})")
 SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})")
 REGISTRATION: Final = Obstacle(USED, "a registration that cannot be sent ({})")
-RETURNED_ARGUMENT: Final = Obstacle(
-    "argument", "it changes and returns {}, which the calls of a chunk share", "Give each call its own copy."
-)
 
 # What the pool or its swarm is.
 UNSENDABLE: Final = Obstacle("unsendable", "workers cannot help:\n\t{}")
@@ -164,6 +161,11 @@ TEMPORARY_RESULT: Final = Obstacle(
     "temporary",
     "its result names a temporary file",
     "To let workers help, set TMPDIR to a directory that you share with --files.",
+)
+CHANGED_ARGUMENT: Final = Obstacle(
+    "argument",
+    "its chunk shares an object that a worker may have changed",
+    "To let workers help, give each call its own copy, or pass a chunksize.",
 )
 LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
 REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}")

@@ -143,6 +143,8 @@ class Recorder:
     def identify(self, call: Call, find_objection: Callable[[Attempt], str | None]) -> None:
         """Give a call its key, its ID, its position and its attempts."""
         pieces = (call.context.fingerprint, *(part.fingerprint for part in call.parts), remove_volatile(call.data))
+        if call.shared is not None:  # its result counts only together with those of its group
+            pieces += (b"shared",)
         call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
         call.position = self._position or 0
         _program.submitted += 1

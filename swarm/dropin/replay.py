@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from swarm.content.dropin_format import split_verdict
 from swarm.dropin.calls import Call
 from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
@@ -62,6 +63,8 @@ class Replay:
         self._has_new_calls = False
         #: The last task of the own lane that was read, and its values.
         self._values: tuple[TaskKey | None, list[Any]] = (None, [])
+        #: The number of each finished task's calls, and its verdict on the objects that they share.
+        self._verdicts: Final[dict[TaskKey, tuple[int, bool | None]]] = {}
 
     def add(self, calls: Sequence[Call]) -> None:
         """Schedule some reserved calls. Those without an earlier result go on to the scheduler, in their order."""
@@ -121,17 +124,24 @@ class Replay:
         return adopted
 
     def _keep_whole(self, chunk: Sequence[Call]) -> None:
-        """Reuse the calls of a chunk only if one task has finished all of them, in the same order."""
-        finished = [[one for one in call.attempts if callable(self._find(call, one))] for call in chunk]
-        if not any(finished):
-            return
-        tasks = set.intersection(
-            *({one.task for one in attempts if one.offset == offset} for offset, attempts in enumerate(finished))
-        )
+        """Reuse calls that share objects only together with all others of their task, and in the same order."""
+        shared = chunk[0].shared
+        assert shared is not None  # noqa: S101
+        # The calls that each task has finished, by the offset that its first call would now have.
+        groups: dict[tuple[TaskKey, int], set[Call]] = collections.defaultdict(set)
         for call in chunk:
-            if not tasks:
-                self._give_up(call, "they change an argument that they share with a call that is not reused")
-            call.attempts = [one for one in call.attempts if one.task in tasks]
+            for attempt in call.attempts:
+                if callable(self._find(call, attempt)):
+                    groups[attempt.task, call.offset - attempt.offset].add(call)
+        for (task, start), calls in groups.items():
+            count, is_unchanged = self._verdicts[task]
+            if len(calls) == count and shared.accept(start, count, is_unchanged):
+                continue
+            for call in calls:
+                others = [one for one in call.attempts if one.task != task]
+                if not others:
+                    self._give_up(call, "they share an object with a call that is not reused")
+                call.attempts = others
 
     def _find_result(self, call: Call) -> Reader | None:
         reason = None
@@ -167,9 +177,11 @@ class Replay:
             if data is None:
                 return "they failed or were interrupted, or their results were too large"
             try:
-                self._values = (attempt.task, pickle.loads(data))  # noqa: S301 -- the user's own journal
+                values, is_unchanged = split_verdict(pickle.loads(data))  # noqa: S301 -- the user's own journal
             except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
                 return f"their results cannot be read ({exc})"
+            self._values = (attempt.task, values)
+            self._verdicts[attempt.task] = len(values), is_unchanged
         values = self._values[1]
         if attempt.offset >= len(values):  # its group has ended before it
             return None
@@ -184,7 +196,7 @@ class Replay:
             with contextlib.suppress(Exception):  # the lane has said why
                 self._earlier = open_earlier()
         if self._earlier is not None:
-            return self._earlier.find(call, attempt)
+            return self._earlier.find(call, attempt, self._verdicts)
         return "their results are on the root, which this run does not reach"
 
     def _read(self, attempt: Attempt, read: Reader) -> tuple[bool, Any]:
@@ -198,6 +210,6 @@ class Replay:
 
 
 def _list_dependent(calls: Iterable[Call]) -> list[list[Call]]:
-    """Return the chunks in which each call builds on those before it."""
-    chunks = itertools.groupby((call for call in calls if call.change), lambda call: call.chunk)
+    """Return the chunks in which each call may build on those before it."""
+    chunks = itertools.groupby((call for call in calls if call.shared), lambda call: call.chunk)
     return [list(chunk) for _, chunk in chunks]

@@ -44,6 +44,8 @@ class Router:
         """Return whether workers may have a call."""
         if call.is_staying or not call.is_prepared:
             return False
+        if call.shared is not None and call.offset > call.shared.changed_at:
+            return False  # only the own lane can restore the objects that it shares
         return self.admits_function(call.context.name)
 
     def admits_function(self, function: str) -> bool:

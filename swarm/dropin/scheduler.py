@@ -20,9 +20,8 @@ from typing import Any, Final
 from swarm.dropin import sharing
 from swarm.dropin.calls import Call
 from swarm.dropin.counts import MapCount, Work
-from swarm.dropin.groups import Pace, can_join, take_group, take_last_group, take_own_group
+from swarm.dropin.groups import Pace, can_join, can_start_elsewhere, take_group, take_last_group, take_own_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.notices import add_caveat
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.pool.futures import contain_callback_errors
 
@@ -85,6 +84,9 @@ class Scheduler:
         self._ended: Final = threading.Event()
         self._held_until = 0.0
         self._finished = 0
+        self._skipped: Final[list[Call]] = []
+        #: The groups that have ended, and whose calls are being delivered.
+        self._deliveries: Final[set[Group]] = set()
         self._is_cancelled = False
         self._is_closed = False
 
@@ -235,12 +237,28 @@ class Scheduler:
         for lane in self._lanes:
             lane.use_idle()
 
-    def deliver(self, readers: Iterable[tuple[Call, Reader]], work: Work | None = None, call_s: float = 0.0) -> None:
-        """Finish calls with their output and values, or with any errors that arise meanwhile."""
+    def deliver(self, readers: Sequence[tuple[Call, Reader]], work: Work | None = None, call_s: float = 0.0) -> None:
+        """Finish calls with their output and values, or with any errors that arise meanwhile.
+
+        They are all of one ``SharedChunk``, whose earlier calls they then wait for, or of none.
+        """
+        if readers and (shared := readers[0][0].shared):
+            for call, read in reversed(readers):
+                shared.held[call] = functools.partial(self._read, [(call, read)], work, call_s)
+            shared.release()
+        else:
+            self._read(readers, work, call_s)
+        if self._workers is not None or len(self._lanes[self._own]) <= self._own.size:
+            self._advance()
+
+    def _read(self, readers: Iterable[tuple[Call, Reader]], work: Work | None, call_s: float) -> None:
         outcomes: list[tuple[Call, bool, Any]] = []
         for call, read in readers:
             try:
-                outcomes.append((call, *read()))
+                if call.shared is None or call.is_wanted:
+                    outcomes.append((call, *read()))
+                else:  # an earlier call of its chunk has failed, or has changed what they share
+                    outcomes.append((call, False, CancelledError()))
             except NeedsThisMachine:
                 self._keep_here(call)
             except BaseException as exc:  # noqa: BLE001 -- the program's streams and classes may raise anything
@@ -249,8 +267,8 @@ class Scheduler:
         for call, is_success, value in outcomes:
             with contain_callback_errors():
                 call.finish(is_success, value)
-        if self._workers is not None or len(self._lanes[self._own]) <= self._own.size:
-            self._advance()
+            if call.shared is not None:
+                call.shared.remove(call, is_success=is_success)
 
     def _keep_here(self, call: Call) -> None:
         """Queue a call for the own lane. The rest of a fixed chunk follows it, and must not run if it fails."""
@@ -284,21 +302,41 @@ class Scheduler:
     def _feed(self, endings: _Endings) -> None:
         if self._workers is not None and not self._is_sharing:
             self._feed_workers(self._workers, endings)
+            self._restore(self._waiting)
         self._feed_own(endings)
         if self._workers is not None and self._is_sharing:
             while self._take_back(self._workers):
                 self._feed_own(endings)
             self._offer(self._workers, endings)
+            self._restore(self._waiting)
 
     def _peek(self, queue: collections.deque[Call], endings: _Endings) -> Call | None:
         """Return the first call of a queue that is still wanted."""
+        unwanted = []
         while queue and (self.is_terminated or not queue[0].is_wanted):
-            endings.append(([queue.popleft()], CancelledError()))
+            unwanted.append(queue.popleft())
+        if unwanted:
+            endings.append((unwanted, CancelledError()))
         return queue[0] if queue else None
 
+    def _skip(self, queue: collections.deque[Call]) -> None:
+        """Set the first call of a queue aside, with the later ones of its chunk, until ``_restore`` is called."""
+        first = queue[0]
+        while queue and queue[0].shared is first.shared and queue[0].offset >= first.offset:
+            self._skipped.append(queue.popleft())
+
+    def _restore(self, queue: collections.deque[Call]) -> None:
+        queue.extendleft(reversed(self._skipped))
+        self._skipped.clear()
+
     def _peek_for_workers(self, workers: Lane, endings: _Endings) -> Call | None:
-        while (first := self._peek(self._waiting, endings)) is not None and not workers.accepts(first):
-            self._staying.append(self._waiting.popleft())
+        while (first := self._peek(self._waiting, endings)) is not None:
+            if not workers.accepts(first):
+                self._staying.append(self._waiting.popleft())
+            elif workers.size and not can_start_elsewhere(first):
+                self._skip(self._waiting)
+            else:
+                break
         return first
 
     def _feed_own(self, endings: _Endings) -> None:
@@ -306,15 +344,21 @@ class Scheduler:
         takes_any = self._workers is None or self._is_sharing
         for queue in filter(None, (self._staying, self._waiting) if takes_any else (self._staying,)):
             while (first := self._peek(queue, endings)) is not None and self._has_own_room(first):
+                if not first.is_next:
+                    self._skip(queue)
+                    continue
                 pace = self._paces[self._own, first.context.name]
                 group = take_own_group(queue, pace, processes)
                 group.start()
                 self._start(self._own, group, endings)
+            self._restore(queue)
 
     def _has_own_room(self, first: Call) -> bool:
         """Return whether the own lane should get a call. Its queue is as long as that of ``ProcessPoolExecutor``."""
         groups = self._lanes[self._own]
         size = self._own.size
+        if size == 1 and self._deliveries and not first.is_next:
+            return False  # one process runs calls in order, and this one is about to be next
         if len(groups) < size:
             return True
         if size == 1 and next(reversed(groups)).limit_s is not None:
@@ -336,6 +380,8 @@ class Scheduler:
     def _has_room(self, workers: Lane, first: Call) -> bool:
         """Return whether the workers should get the first waiting call now."""
         groups = self._lanes[workers]
+        if workers.size == 1 and self._skipped and (groups or self._deliveries):
+            return False  # one process runs calls in order
         if workers.size == 1 and groups and len(next(reversed(groups)).calls) > 1:
             return False  # one process runs calls in order, and that group may return some
         limit = _GROUPS_PER_PROCESS * workers.size
@@ -364,7 +410,7 @@ class Scheduler:
     def _take_offer(self, workers: Lane, first: Call) -> Group:
         pace = self._paces[workers, first.context.name]
         last = self._waiting[-1]
-        if not pace.call_s and last.is_wanted and workers.accepts(last):
+        if not pace.call_s and last.shared is None and last.is_wanted and workers.accepts(last):
             return take_last_group(self._waiting)  # workers may first have to install packages
         processes = 2 * workers.size + self._own.size  # a worker may have a second group for each of its processes
         size = pace.choose_size(len(self._waiting), processes, workers.round_trip_s)
@@ -377,6 +423,8 @@ class Scheduler:
             self._patience.stop()
         groups = self._lanes[workers]
         for group in list(reversed(groups)):
+            if group.calls[0].is_wanted and not group.calls[0].is_next:  # the own lane could not start it
+                continue
             own_s = self.estimate_call_s(group.name)
             worker_s = self._paces[workers, group.name].call_s or own_s
             if is_idle and group in workers.held:
@@ -397,13 +445,6 @@ class Scheduler:
 
     def _start(self, lane: Lane, group: Group, endings: _Endings) -> None:
         self._lanes[lane][group] = None
-        first = group.calls[0]
-        if first.change is not None and first.offset:
-            add_caveat(
-                f"{group.name}() changes {first.change.name}, which the calls of a chunk share, "
-                "but some of them have run separately.",
-                "Give each call its own copy.",
-            )
         finish: Finish = functools.partial(self._finish, lane, group)
         if lane is self._own and self._workers is not None:
             finish = self._workers.watch(group, finish)
@@ -418,6 +459,7 @@ class Scheduler:
         self._thread.is_delivering = True
         try:
             with self._lock:
+                self._deliveries.add(group)
                 del self._lanes[lane][group]
                 if isinstance(outcome, Outcome):
                     self._accept(lane, group, outcome)
@@ -430,6 +472,7 @@ class Scheduler:
             self.deliver(readers, outcome.work, (outcome.took_s or 0.0) / max(1, outcome.count))
         finally:
             self._thread.is_delivering = was_delivering
+            self._deliveries.discard(group)
 
     def _accept(self, lane: Lane, group: Group, outcome: Outcome) -> None:
         """Note a group's timing, and put its unfinished calls back."""
@@ -456,6 +499,9 @@ class Scheduler:
                     call.cancel()
                 else:
                     call.finish(False, error)
+            if call.shared is not None:
+                call.shared.remove(call, is_success=False)
+                call.shared.release()
         if self._is_closed or self._waiting or self._staying:
             self._advance()
 

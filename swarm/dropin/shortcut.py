@@ -54,11 +54,12 @@ class Shortcut:
         """Start a call, or return False if it must go through the scheduler. Wait briefly if the queue is full."""
         if invocation[0] is not self._function or (self._pending >= self._max_pending and not self._wait()):
             return False
+        if not self._scheduler.begin_bypass():  # a call that is scheduled instead must not have been pickled
+            return False
         try:
             data = self._own.pickle_chunk(Chunk([invocation]))
         except Exception:  # noqa: BLE001 -- the call is scheduled instead, and fails there
-            return False
-        if not self._scheduler.begin_bypass():
+            self._scheduler.end_bypass()
             return False
         with self._changed:
             self._pending += 1

@@ -309,6 +309,22 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
     assert len({file["cid"] for file in files if file["size_bytes"] > 1_000_000}) == 3
 
 
+def test_chunks_that_only_read_an_array_are_divided_and_share_one_upload(caller):
+    source = """
+import functools, multiprocessing, time
+def read(values, index):
+    time.sleep(0.2)
+    return values[index]
+with multiprocessing.Pool(2) as pool:
+    print(pool.map(functools.partial(read, bytearray(range(200)) * 6000), range(16)))
+"""
+    messages, _ = caller.compare("-c", source)
+    tasks = list_last_tasks(caller)
+    assert "this machine" not in messages
+    assert len(tasks) > 8
+    assert len({file["cid"] for task in tasks for file in task.spec["files"] if file["size_bytes"] > 1_000_000}) == 1
+
+
 def test_large_globals_are_copied_only_once_while_they_are_sent(caller):
     source = """
 import hashlib, multiprocessing, random, tracemalloc

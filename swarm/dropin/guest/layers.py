@@ -94,6 +94,16 @@ class CallReader:
                 loaded[count:] = [_Part(self._parts[position], loaded[:count])]
         return *loaded[0].value, *_Part(data, loaded).value
 
+    def list_parts(self, count: int) -> list[object]:
+        """Return the values of the last call's first parts."""
+        return [part.value for part in self._loaded[:count]]
+
+    def copy_parts(self, count: int) -> list[object]:
+        """Return those values as they were before any call."""
+        reader = CallReader([part.source for part in self._loaded])
+        reader.load(0, range(1, count), pickle.dumps(()))
+        return reader.list_parts(count)
+
 
 class _Part:
     """A loaded ``Pickled``."""

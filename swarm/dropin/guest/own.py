@@ -23,12 +23,15 @@ from multiprocessing.reduction import ForkingPickler
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
+from swarm.content.dropin_format import CHANGED, UNCHANGED
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
+from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, ForkFailed, call_in_fork
 from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
 from swarm.dropin.guest.local_recorder import UNRECORDED
 from swarm.dropin.guest.replies import load_reply
+from swarm.dropin.guest.shared_objects import is_unchanged
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
 
@@ -47,6 +50,8 @@ FROM_CALL: Final = "_swarm_from_call"
 #: Writing values that are larger than this for each second of their calls would slow the program down.
 _MAX_SAVED_BYTES_PER_S: Final = 200_000_000
 _MIN_SAVED_BYTES: Final = 1_000_000
+#: Only resuming needs the verdict on a chunk's last group, so that is checked only after this share of its limit.
+_CHECK_SHARE: Final = 0.2
 #: Each failure to start delays the next attempt by this much more.
 _RETRY_S: Final = 0.1
 #: Values of these types need no special pickler.
@@ -101,6 +106,21 @@ class Chunk(NamedTuple):
             return [function(item) for item in self.items]
 
 
+class SharedCalls(NamedTuple):
+    """Calls of a ``SharedChunk``. Unless they change something, they end at ``stop`` or at the task's limit."""
+
+    parts: Sequence[bytes]
+    items: bytes
+    is_starred: bool | None
+    start: int
+    stop: int
+
+    def load(self, reader: CallReader) -> Chunk:
+        """Return the rest of the chunk."""
+        function, scope, items = reader.load(0, range(1, len(self.parts)), self.items)
+        return Chunk(items[self.start :], None if self.is_starred is None else function, bool(self.is_starred), scope)
+
+
 class Task(NamedTuple):
     """A group of calls.
 
@@ -112,7 +132,7 @@ class Task(NamedTuple):
         layers: The number of those that it needs.
     """
 
-    calls: Chunk | bytes | tuple[Sequence[bytes], Sequence[tuple[int, Sequence[int], bytes]]]
+    calls: Chunk | bytes | SharedCalls | tuple[Sequence[bytes], Sequence[tuple[int, Sequence[int], bytes]]]
     witness: WitnessArguments
     key: TaskKey | None = None
     limit_s: float | None = None
@@ -225,11 +245,16 @@ def run_in_pool(task: Task) -> object:
         return _add_traceback(exc)
 
 
-def pickle_as_standard(value: object, dill_pickler: Any) -> bytes:
+def pickle_as_standard(value: object, dill_pickler: Any, reducers: Mapping[type, Any] | None = None) -> bytes:
     """Pickle a value as the pool that is replaced would. ``pickle.loads`` can load the result."""
+    buffer = io.BytesIO()
+    pickler: Any = (dill_pickler or ForkingPickler)(buffer)
+    if reducers:
+        pickler.dispatch_table = {**pickler.dispatch_table, **reducers, **pickler._extra_reducers}
+    pickler.dump(value)
     if dill_pickler is None:
-        return bytes(ForkingPickler.dumps(value))
-    return pickle.dumps(_Pickle(bytes(dill_pickler.dumps(value)), dill_pickler.loads), pickle.HIGHEST_PROTOCOL)
+        return buffer.getvalue()
+    return pickle.dumps(_Pickle(buffer.getvalue(), dill_pickler.loads), pickle.HIGHEST_PROTOCOL)
 
 
 def _allow_children() -> None:
@@ -304,6 +329,8 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
     if task.layers:
         _call(witness, UNRECORDED, functools.partial(_load_layers, task))  # a layer may run the initializer
     calls = pickle.loads(task.calls) if isinstance(task.calls, bytes) else task.calls  # noqa: S301 -- as above
+    if task.key is None and isinstance(calls, SharedCalls):
+        calls = calls.load(CallReader(calls.parts))
     started_at = time.monotonic()
     data = None
     written: list[bytes] = []
@@ -315,7 +342,14 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
         if witness is not None and task.key is not None:
             witness.start_task(task.key)
         try:
-            _run_each(_iter_calls(calls), values, witness, task.limit_s)
+            if isinstance(calls, SharedCalls):
+                _run_shared(calls, values, witness, task.limit_s)
+            else:
+                _run_each(_iter_calls(calls), values, witness, task.limit_s)
+        except BaseException:
+            if not _PLAIN.issuperset(map(type, values)):  # a standard pool would not pickle the earlier values
+                pickle_values = functools.partial(_pickle_in_fork, pickle_values)
+            raise
         finally:
             took_s = time.monotonic() - started_at
             if witness is not None and task.key is not None:
@@ -336,7 +370,7 @@ def _call(witness: Witness | None, index: int, function: Callable[[], Any], argu
 
 def _run_each(calls: Iterator[Any], values: list[Any], witness: Witness | None, limit_s: float | None) -> None:
     deadline = None if limit_s is None else time.monotonic() + limit_s
-    for index, (function, scope, args, kwargs) in enumerate(calls):
+    for index, (function, scope, args, kwargs) in enumerate(calls, len(values)):
         if witness is not None:
             witness.start_call(index, (function, *args, kwargs))
         try:
@@ -349,9 +383,29 @@ def _run_each(calls: Iterator[Any], values: list[Any], witness: Witness | None, 
             return
 
 
+def _run_shared(calls: SharedCalls, values: list[Any], witness: Witness | None, limit_s: float | None) -> None:
+    """Run calls that share objects. If those are checked, the verdict follows the values."""
+    reader = CallReader(calls.parts)
+    chunk = calls.load(reader)
+    rest = _iter_calls(chunk)
+    started_at = time.monotonic()
+    _run_each(itertools.islice(rest, calls.stop - calls.start), values, witness, limit_s)
+    if limit_s is None or (len(values) == len(chunk.items) and time.monotonic() - started_at < _CHECK_SHARE * limit_s):
+        return
+    may_stop = False
+    with contextlib.suppress(ForkFailed):  # pickling must have no effect on this process
+        may_stop = call_in_fork(lambda: is_unchanged(reader, len(calls.parts), values), SENDING_LIMITS)
+    if may_stop:
+        values.append(UNCHANGED)
+    elif not _is_orphan():
+        _run_each(rest, values, witness, None)
+        values.append(CHANGED)
+
+
 def _iter_calls(calls: Any) -> Iterator[tuple[Any, ...]]:
     if isinstance(calls, Chunk):
-        return ((function, None, args, kwargs) for function, args, kwargs in calls.items)
+        invocations = map(calls.get_invocation, range(len(calls.items)))
+        return ((function, calls.scope, args, kwargs) for function, args, kwargs in invocations)
     parts, rows = calls
     reader = CallReader(parts)
     return (reader.load(*row) for row in rows)
@@ -394,6 +448,10 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
         if setup.is_pool:
             raise multiprocessing.pool.MaybeEncodingError(exc, values) from None  # type: ignore[attr-defined]
         raise
+
+
+def _pickle_in_fork(pickle_values: Callable[[list[Any]], bytes], values: list[Any]) -> bytes:
+    return bytes(call_in_fork(functools.partial(pickle_values, values), DIGEST_LIMITS))
 
 
 def _pickle_by_name(values: object) -> bytes:

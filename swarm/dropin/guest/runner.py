@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 import contextlib
 import functools
+import io
 import logging
 import multiprocessing
 import os
@@ -18,7 +19,7 @@ from importlib.machinery import SourceFileLoader
 from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from swarm.content.dropin_format import ERROR, check_format, pin
+from swarm.content.dropin_format import CHANGED, ERROR, UNCHANGED, check_format, pin
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.dropin.encoding.errors import attach_copy, describe_error
@@ -35,6 +36,7 @@ from swarm.dropin.guest.layers import import_submodule as import_submodule  # no
 from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
 from swarm.dropin.guest.randomness import Randomness
+from swarm.dropin.guest.shared_objects import is_returned, is_unchanged
 from swarm.dropin.guest.witness import get_witness
 from swarm.functions.guest import get_in_place, get_view
 from swarm.functions.inputs import read_arguments
@@ -96,10 +98,21 @@ _process: Final = SimpleNamespace(loader=_Loader(-1))
 
 
 class _Group(CallReader):
-    """The loader of a group's calls, and the keeper of their results."""
+    """The loader of a group's calls, and the keeper of their results. See ``run`` for the arguments."""
 
-    def __init__(self, parts: Sequence[Source], limit_s: float | None, count_written: Callable[[], int | None]) -> None:
+    def __init__(
+        self, parts: Sequence[Source], calls: bytes, limit_s: float | None, count_written: Callable[[], int | None]
+    ) -> None:
         super().__init__(parts)
+        file = io.BytesIO(calls)
+        self.rows: Final = pickle.load(file)  # noqa: S301 -- the requester's own
+        sharing: tuple[int, bool, float | None] = (0, False, limit_s)
+        if calls.startswith(pickle.PROTO, file.tell()):
+            sharing = pickle.load(file)  # noqa: S301
+        self._shared_parts, self._needs_verdict, limit_s = sharing
+        self._is_unchanged = False
+        #: The values of calls that share objects, by their index.
+        self._values: Final[dict[int, object]] = {}
         self.results: Final[list[object]] = []
         self.is_sent: Final = LOG_VARIABLE in os.environ
         self._deadline: Final = None if limit_s is None else time.monotonic() + limit_s
@@ -112,17 +125,46 @@ class _Group(CallReader):
 
     def prepare_next(self) -> bool:
         """Separate the last call from the next one. Return False if that should go to another task."""
+        has_file = False
         if type(self.results[-1]) not in _NUMBERS:  # the next call may change the same object
             data = pickle.dumps(self.results[-1], pickle.HIGHEST_PROTOCOL)
-            if self._deadline is not None and File.__module__.encode() in data:  # or the same file
-                return False
+            has_file = File.__module__.encode() in data  # or the same file
             self.results[-1] = pickle.loads(data)  # noqa: S301
             self._size_bytes += len(data)
         with contextlib.suppress(OSError, ValueError, AttributeError):  # a call may close or replace the streams
             if self.is_sent:
                 self._mark_output()
             os.chdir(self._directory)
-        return self._deadline is None or (time.monotonic() < self._deadline and self._size_bytes < _MAX_GROUP_BYTES)
+        if self._deadline is None:
+            return True
+        if time.monotonic() < self._deadline and self._size_bytes < _MAX_GROUP_BYTES and not has_file:
+            return True
+        return bool(self._shared_parts) and not self._check_shared()
+
+    def keep(self, value: object) -> object:
+        """Return a call's value, and keep it if later calls may change it."""
+        if self._shared_parts:
+            self._values[len(self.results)] = value
+        return value
+
+    def conclude(self, pack: Callable[[object], object]) -> list[str]:
+        """Bring the results up to date that refer to shared objects, and return the verdict on those, if any."""
+        if not self._shared_parts:
+            return []
+        if self._check_shared():
+            return [UNCHANGED]
+        if is_returned(self, self._shared_parts, list(self._values.values())):
+            for index, value in self._values.items():
+                self.results[index] = pack(value)
+        return [CHANGED]
+
+    def _check_shared(self) -> bool:
+        """Return whether the shared objects are unchanged. After the first check, the group ends or runs to its end."""
+        if self._needs_verdict:
+            self._needs_verdict = False
+            with _hide_output():
+                self._is_unchanged = is_unchanged(self, self._shared_parts, list(self._values.values()))
+        return self._is_unchanged
 
     def _mark_output(self) -> None:
         """End a call's output with its index. That waits for the worker, so a call that wrote nothing skips it."""
@@ -157,8 +199,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
 
     Args:
         parts: The function, and then the large arguments.
-        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments. The number of the
-            task's format follows it.
+        calls: A pickled list of each call's chunk, the positions of its parts, and its arguments. If they share
+            objects, a second pickle has the number of the parts with those, whether to check them, and ``limit_s``. The
+            results then end with a verdict. The number of the task's format comes last.
         state: The number of the ``State`` to which the layers belong.
         layers: The program's globals. A fork of the program needs none.
         own_modules: The modules whose classes a result may have, or None to discard the results.
@@ -179,9 +222,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     is_initializer = own_modules is None
     pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
     with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
-        group = _Group(parts, limit_s, count_written)
+        group = _Group(parts, calls, limit_s, count_written)
         randomness = Randomness(is_wanted=reports_randomness)
-        for index, call in enumerate(pickle.loads(calls)):  # noqa: S301 -- the requester's own
+        for index, call in enumerate(group.rows):
             if index and not group.prepare_next():
                 break
             try:
@@ -190,7 +233,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 with watch_call(index, (function, *args, kwargs)), randomness.watch(), open_scope(scope):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
-                    value = None if is_initializer else pack(value)
+                    value = None if is_initializer else pack(group.keep(value))
                     # An array may map a shared file, which is about to be restored.
                     if type(value) not in _NUMBERS and view is not None and view.layout.shared:
                         value = pickle.loads(pickle.dumps(value))  # noqa: S301
@@ -202,7 +245,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 group.results.append({ERROR: describe_error(exc, is_sent=group.is_sent)})
                 if not group.is_sent:  # if a later call crashed, this one would run again
                     break
-    return [*group.results, *randomness.list_verdicts()]
+    verdict = group.conclude(pack)
+    return [*group.results, *randomness.list_verdicts(), *verdict]
 
 
 def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:

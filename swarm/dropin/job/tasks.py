@@ -27,10 +27,15 @@ def draft_group(
     """Return the task for some calls. Without any, it calls the function once, without arguments."""
     parts, rows = index_parts(function, calls)
     route = shipment.route.refresh()
-    data = add_format(pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))]))
+    data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
+    if calls and (shared := calls[0].shared):
+        # A worker of 0.5.0 ignores this. It cannot check the objects, so it must not stop early.
+        needs_verdict = limit_s is not None or calls[-1].offset + 1 < shared.size
+        data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
+        limit_s = None
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
-    args = (sources, data, shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
+    args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
     if shipment.updates:
         options["updates"] = shipment.updates
     if shipment.witness is not None:

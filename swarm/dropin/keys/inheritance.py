@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import hashlib
 import itertools
 import os
 import sys
 from collections.abc import Mapping
+from types import ModuleType
 from typing import Final, NamedTuple
 
 import attrs
 
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.own import Invocation
@@ -28,7 +31,6 @@ from swarm.dropin.pickles.call_settings import Setting, list_settings
 from swarm.dropin.pickles.effects import Effects, find_seeded
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
-from swarm.dropin.pickles.shared_arguments import list_objects
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.pool import PoolSettings
@@ -37,6 +39,10 @@ from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
 
 __all__: list[str] = []
+
+#: Only this much of a call is searched for functions and classes.
+_MAX_OBJECTS: Final = 200
+_MAX_MEMBERS: Final = 50
 
 
 class _Source(NamedTuple):
@@ -162,7 +168,7 @@ class Inheritance:
         if key not in self._functions:
             function = self._functions[key] = _Function(name, key, [])
             with contextlib.suppress(Exception):  # as below
-                objects = () if self._is_loky else list_objects([callee, *args, kwargs])
+                objects = () if self._is_loky else _list_objects([callee, *args, kwargs])
                 function.objects += {one if is_definition(one) else type(one) for one in objects}
             # Reading the source takes time, and most pools have one function and no earlier results.
             is_needed = len(self._functions) > 1 or self._is_serial or self._pool.recorder.is_resumed
@@ -234,6 +240,14 @@ class Inheritance:
         for first, second in itertools.product(draws, repeat=2):
             for generator in draws[first] & draws[second]:
                 self._pool.recorder.losses.add(first, second, describe_repetition(generator))
+
+
+def _list_objects(values: list[object]) -> list[object]:
+    """Return the first objects within some values."""
+    for value in itertools.islice(values, _MAX_OBJECTS):
+        if not is_definition(value) and type(value) is not ModuleType:
+            values += [one for one in gc.get_referents(value)[-_MAX_MEMBERS:] if type(one) not in SCALAR_TYPES]
+    return values[:_MAX_OBJECTS]
 
 
 def list_seeded(program: Globals, *, is_fork: bool) -> set[str]:

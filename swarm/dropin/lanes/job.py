@@ -17,14 +17,14 @@ from swarm.api.results import Result
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.content.environment import OWN_PYTHON
 from swarm.dropin import reasons
-from swarm.dropin.calls import Call
+from swarm.dropin.calls import Call, SharedChunk
 from swarm.dropin.counts import WORK, count_progress
 from swarm.dropin.job.overdue import OverdueGroups, list_separators
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.job.tasks import draft_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.notices import NOTICES
+from swarm.dropin.notices import NOTICES, add_caveat, warn_of_divided_chunk
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.receiving.returned_files import Author
@@ -291,6 +291,8 @@ class JobLane(Lane):
         context = group.calls[0].context
         assert context.function is not None and context.shipment is not None  # noqa: S101, PT018
         draft = draft_group(context.function, context.shipment, group.calls, group.limit_s, key)
+        if (shared := group.calls[0].shared) and not self._swarm.are_isolated:
+            shared.exposed_until = max(shared.exposed_until, group.calls[-1].offset + 1)
         if attempts.tasks:
             draft.route = attrs.evolve(draft.route, labels=tuple({*draft.route.labels, ISOLATED_LABEL}))
             draft.avoids = avoids
@@ -380,6 +382,9 @@ class JobLane(Lane):
         elif len(calls) > 1 and self._may_split(result):
             NOTICES.add(f"A group of calls of {used.name}() failed as a whole, so each of them runs again by itself.")
             suspects.update(indexes)
+        if calls[0].shared is not None and not self._accept_shared(attempts.group, calls[0].shared, outcomes):
+            self._recorder.record_discarded(key)
+            return Outcome(staying=range(len(calls)))
 
         @functools.cache
         def record_delivery() -> None:
@@ -397,6 +402,29 @@ class JobLane(Lane):
             has_failed=result.status is not Status.COMPLETED,
             work=WORK[key[0]],
         )
+
+    def _accept_shared(self, group: Group, shared: SharedChunk, outcomes: Outcomes) -> bool:
+        """Return whether the results of calls that share objects may count."""
+        if not outcomes.has_value(0):  # the failure does not depend on another call of this group
+            return True
+        shared.record(bool(outcomes.is_unchanged))
+        start = group.calls[0].offset
+        count = outcomes.count
+        if not (outcomes.is_unchanged or all(map(outcomes.has_value, range(count)))):
+            if self._swarm.gaps is not None and self._swarm.are_isolated:
+                return False  # to confirm the exception, the own lane needs the earlier calls too
+            count = shared.size - start  # the exception ends the chunk
+        if outcomes.is_unchanged is None and outcomes.has_objects:
+            add_caveat(
+                f"if {group.name}() returns an object that its chunk shares, an older worker omits later changes.",
+                "Ask the worker's owner to upgrade task-swarm.",
+            )
+        if shared.accept(start, count, outcomes.is_unchanged):
+            return True
+        NOTICES.add(reasons.CHANGED_ARGUMENT.explain(f"A call of {group.name}()"))
+        if not self._swarm.are_isolated:
+            warn_of_divided_chunk(group.name)
+        return False
 
     def _may_split(self, result: Result) -> bool:
         """Return whether one call may have failed a whole task, and whether it is free to find out which."""

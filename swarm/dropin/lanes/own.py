@@ -12,20 +12,23 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, Final
 
-from swarm.dropin.calls import Call, index_parts
+from swarm.content.dropin_format import split_verdict
+from swarm.dropin.calls import Call, SharedChunk, index_parts
 from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.bindings import search_libraries
-from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, Task, pickle_as_standard
+from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, SharedCalls, Task, pickle_as_standard
 from swarm.dropin.lanes.base import Finish, Group, Outcome
 from swarm.dropin.lanes.processes import Done, ProcessLane
 from swarm.dropin.names import unwrap_partial
+from swarm.dropin.notices import warn_of_divided_chunk
 from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.reducers import Reductions, repeat_in_loky
 from swarm.dropin.pickles.script import read_script
 from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.recorder import Recorder
-from swarm.dropin.resuming.records import OWN_PREFIX
+from swarm.dropin.resuming.records import OWN_PREFIX, TaskKey
 from swarm.pool.processes import Processes
 
 __all__: list[str] = []
@@ -93,27 +96,30 @@ class OwnLane(ProcessLane):
             return False
         return not program.state.has_new_definitions(self._inherited)
 
-    def pickle_chunk(self, chunk: Chunk) -> bytes:
+    def pickle_chunk(self, chunk: Chunk, reductions: Reductions | None = None) -> bytes:
         """Pickle calls that are not prepared."""
-        return pickle_as_standard(chunk, self._arguments.dill_pickler)
+        reducers = None if reductions is None else dict.fromkeys(reductions.kinds, reductions.repeat)
+        return pickle_as_standard(chunk, self._arguments.dill_pickler, reducers)
 
     def accepts(self, _call: Call) -> bool:
         return True
 
     def run(self, group: Group, finish: Finish) -> None:
-        program = group.calls[0].context.globals
+        first = group.calls[0]
+        program = first.context.globals
         uses_loky = self.uses_loky  # another thread may give up loky meanwhile
         layers = () if uses_loky else self.list_layers(program)
         key = None
-        if group.calls[0].is_prepared:
+        if first.is_prepared and not _count_repeated(first):
             key = (_LOKY_JOB if uses_loky else self._job, next(_numbers))
             self._recorder.record_sent(key, group.calls)
         calls = self._pack(group, uses_loky=uses_loky)
         task = Task(calls, self._recorder.witness, key, group.limit_s, program.number, len(layers))
         if uses_loky and self.run_in_loky is not None:
-            _call_when_done(self.run_in_loky(task), functools.partial(self._finish_in_loky, group, finish))
+            future = self.run_in_loky(repeat_in_loky(task, first.reductions))
+            _call_when_done(future, functools.partial(self._finish_in_loky, group, key, finish))
         else:
-            self.submit(group.name, task, layers, functools.partial(self._finish, group, finish))
+            self.submit(group.name, task, layers, functools.partial(self._finish, group, key, finish))
 
     def run_directly(self, function: str, chunk: bytes, done: Done) -> None:
         """Start a pickled chunk that needs no layers, and is not recorded."""
@@ -139,6 +145,13 @@ class OwnLane(ProcessLane):
 
     def _pack(self, group: Group, *, uses_loky: bool) -> Any:
         first = group.calls[0]
+        if shared := first.shared:
+            start = first.offset - _count_repeated(first)
+            if uses_loky:
+                return Chunk(shared.originals[start:])
+            stop = shared.size if group.limit_s is None else first.offset + group.count
+            pickles = [part.read() for part in shared.parts]
+            return SharedCalls(pickles, shared.items.read(), shared.is_starred, start, stop)
         if first.context.function is None:
             return first.original or first.data
         if uses_loky:
@@ -146,7 +159,7 @@ class OwnLane(ProcessLane):
         parts, rows = index_parts(first.context.function, group.calls)
         return [part.read() for part in parts], rows
 
-    def _finish_in_loky(self, group: Group, finish: Finish, future: Future[list[Reply]]) -> None:
+    def _finish_in_loky(self, group: Group, key: TaskKey | None, finish: Finish, future: Future[list[Reply]]) -> None:
         try:
             (reply,) = future.result()
         except BaseException as exc:  # noqa: BLE001 -- a call may raise anything
@@ -156,18 +169,39 @@ class OwnLane(ProcessLane):
             else:
                 finish(exc)
         else:
-            self._finish(group, finish, reply)
+            self._finish(group, key, finish, reply)
 
-    def _finish(self, group: Group, finish: Finish, reply: Reply | BaseException) -> None:
+    def _finish(self, group: Group, key: TaskKey | None, finish: Finish, reply: Reply | BaseException) -> None:
         if isinstance(reply, BaseException):
             finish(reply)
             return
         values, took_s, has_appended, written = reply
         self.has_appended |= has_appended
         self._recorder.note_result()
-        entries = values if group.calls[0].is_prepared else [values]
+        if shared := group.calls[0].shared:
+            values = self._finish_shared(group, key, shared, values)
+        entries = values[: group.count] if group.calls[0].is_prepared else [values]
         finished = {index: functools.partial(tuple, (True, entry)) for index, entry in enumerate(entries)}
         finish(Outcome(finished=finished, count=len(values), took_s=took_s, work=OWN_WORK, written=written))
+
+    def _finish_shared(self, group: Group, key: TaskKey | None, shared: SharedChunk, entries: list[Any]) -> list[Any]:
+        """Return the values from a group's first call on, and deliver any that lie beyond its last."""
+        first = group.calls[0]
+        values, is_unchanged = split_verdict(entries[_count_repeated(first) :])
+        shared.record(is_unchanged)
+        if len(values) > group.count:
+            if key is not None:
+                self._recorder.record_sent(key, [call for call in shared.pending.copy() if call.is_prepared])
+            shared.superseded_at = first.offset + group.count
+            if shared.exposed_until > shared.superseded_at:
+                warn_of_divided_chunk(group.name)
+            first.receiver.finish_many(first.index + group.count, values[group.count :])
+        return values
+
+
+def _count_repeated(call: Call) -> int:
+    """Return the number of finished calls that must run again before a call, to restore the objects that they share."""
+    return 0 if call.shared is None else max(0, call.offset - call.shared.changed_at)
 
 
 def _call_when_done(future: Future[Any], callback: Callable[[Future[Any]], None]) -> None:

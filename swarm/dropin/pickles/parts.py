@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
+import itertools
 import pickle
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import sys
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from types import BuiltinMethodType, FunctionType, MethodType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 from cachetools import LRUCache
 
 from swarm.content.scalars import SCALAR_TYPES
-from swarm.dropin.encoding.pickling import Pickled, Reducer, digest_stable, has_volatile, is_definition
+from swarm.dropin.encoding.pickling import MAIN, Pickled, Pickler, digest_stable, has_volatile, is_definition
+from swarm.dropin.guest.shared_objects import is_mutable
+from swarm.dropin.pickles.reducers import Reductions
+from swarm.dropin.pickles.restrictions import check_portable
+from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import State
 from swarm.errors import ConfigurationError
 
@@ -96,9 +104,18 @@ class Parts:
 
 
 class _Link(NamedTuple):
+    """A value and its part.
+
+    Attributes:
+        has_own_hooks: Pickling or loading it runs the program's own code.
+        is_stable: The program cannot tell whether it is pickled again for the next chunk.
+    """
+
     value: object
     pickled: Pickled
     part: Part
+    has_own_hooks: bool
+    is_stable: bool
 
 
 class CallPickler:
@@ -109,48 +126,77 @@ class CallPickler:
 
     Attributes:
         copied: The indexes of the last call's large arguments that are copies of those of the call before it.
+        reductions: Those of the present chunk.
     """
 
-    def __init__(self, state: State, parts: Parts, scope: object, reduce_argument: Reducer) -> None:
+    def __init__(self, state: State, parts: Parts, scope: object, *, is_joblib: bool) -> None:
         self.copied: tuple[int, ...] = ()
+        self.reductions = Reductions(is_joblib=is_joblib)
         self._state: Final = state
         self._parts: Final = parts
         self._scope: Final = scope
-        self._reduce_argument: Final = reduce_argument
+        self._is_joblib: Final = is_joblib
         #: The parts of the previous call. Each may refer to objects in those before it.
-        self._chain: Final[list[_Link]] = []
+        self._chain: list[_Link] = []
+        self._previous_parts: list[Part] = []
+        #: The values of the parts that follow the function in each call of the chunk.
+        self._shared: list[object] = []
 
-    def dumps(
-        self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], shared: Sequence[object] = ()
-    ) -> tuple[list[Part], bytes]:
-        """Return a call's parts, of which the first is its function, and the pickle of its arguments.
+    @property
+    def has_own_hooks(self) -> bool:
+        """Whether the program's own code pickles the chunk's shared objects. It may leave out some of their state."""
+        return any(link.has_own_hooks for link in self._chain[: 1 + len(self._shared)])
 
-        ``shared`` becomes a part at any size, so that the calls of a chunk get one copy of its objects.
+    def share(self, function: object, items: Sequence[object]) -> tuple[list[Part], bytes] | None:
+        """Give a chunk's calls one copy of each mutable object that several of them reach.
+
+        Returns:
+            The first parts of each call, which have those objects, and the pickle of all items. It is None if the calls
+            share nothing that can change.
         """
-        chain = self._chain
-        earlier = chain[1:]
-        if not chain or chain[0].value is not function:
-            self._state.add_called(function)
-            self._link(0, function, self._pickle((function, self._scope), 0))
-        count = 1
-        if shared:
-            self._link_shared(shared)
-            count += 1
+        self._link_shared(function)
+        bound = self._chain[0].pickled.references
+        small = []
+        for value in _SharingFinder(self.reductions, bound, self._chain[1:]).find(items):
+            if len(self._shared) < MAX_PARTS // 2 and self._link(1 + len(self._shared), value, MIN_PART_BYTES):
+                self._shared.append(value)
+            else:
+                small.append(value)
+        if small:
+            self._shared.append(small)
+        if not (self._shared or (len(bound) > 1 and holds_state(function))):
+            return None
+        count = self._link_shared(function)
+        if are_scalars(items):
+            data = pickle.dumps((items,), pickle.HIGHEST_PROTOCOL)
+        else:
+            data = self._pickle((items,), count).data
+        return [link.part for link in self._chain[:count]], data
+
+    def dumps(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Part], bytes]:
+        """Return a call's parts, of which the first is its function, and the pickle of its arguments."""
+        earlier = self._chain[1:]
+        count = self._link_shared(function)
         if are_plain(args, kwargs):
             data = pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL)
         else:
             for value in _list_candidates((*args, *kwargs.values()), depth=2):
-                if count < len(chain) and chain[count].value is value:
-                    count += 1
-                elif count < MAX_PARTS and len((pickled := self._pickle(value, count)).data) >= MIN_PART_BYTES:
-                    self._link(count, value, pickled)
+                if count < MAX_PARTS and self._link(count, value, MIN_PART_BYTES):
                     count += 1
             arguments = (args, kwargs)
-            while len(data := (pickled := self._pickle(arguments, count)).data) > MAX_INLINE_PART_BYTES:
-                self._link(count, arguments, pickled)
+            while len(data := self._pickle(arguments, count).data) > MAX_INLINE_PART_BYTES:
+                self._link(count, arguments)
                 count += 1
-        self.copied = _list_copied(earlier, chain[1:count]) if earlier else ()
-        return [link.part for link in chain[:count]], data
+        self.copied = _list_copied(earlier, self._chain[1:count]) if earlier else ()
+        return [link.part for link in self._chain[:count]], data
+
+    def end_chunk(self) -> None:
+        """Let the hooks of the objects run again, as they do for each chunk of a standard pool."""
+        self._shared = []
+        if self.reductions.kinds:
+            self.reductions = Reductions(is_joblib=self._is_joblib)
+            self._previous_parts = [link.part for link in self._chain]
+            self._chain = list(itertools.takewhile(lambda link: link.is_stable, self._chain))
 
     def forget(self) -> None:
         """Forget the last call, except a function that is only a name."""
@@ -158,20 +204,96 @@ class CallPickler:
         del self._chain[1 if is_name else 0 :]
 
     def _pickle(self, value: object, count: int) -> Pickled:
-        return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]], self._reduce_argument)
+        return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]], self.reductions.reduce)
 
-    def _link_shared(self, shared: Sequence[object]) -> None:
-        """Make some objects the part after the function. If the last chunk had the same ones, its pickles are kept."""
-        last = self._chain[1].value if len(self._chain) > 1 else None
-        if last is shared:
-            return
-        if type(last) is list and list(map(id, last)) == list(map(id, shared)):
-            self._chain[1] = self._chain[1]._replace(value=shared)
-        else:
-            self._link(1, shared, self._pickle(shared, 1))
+    def _link_shared(self, function: object) -> int:
+        """Begin the chain with a function and the chunk's shared objects, and return the number of their parts."""
+        self._link(0, function)
+        for position, value in enumerate(self._shared, 1):
+            self._link(position, value)
+        return 1 + len(self._shared)
 
-    def _link(self, position: int, value: object, pickled: Pickled) -> None:
-        self._chain[position:] = [_Link(value, pickled, self._parts.find(pickled.data))]
+    def _link(self, position: int, value: object, min_bytes: int = 0) -> bool:
+        """Put a value into the chain, or return False if it is too small."""
+        if position < len(self._chain) and self._chain[position].value is value:
+            return True
+        if not position:
+            self._state.add_called(value)
+        modules = self.reductions.modules
+        modules.clear()
+        pickled = self._pickle(value if position else (value, self._scope), position)
+        if len(pickled.data) < min_bytes:
+            return False
+        part = self._parts.find(pickled.data)
+        has_own_hooks = any(map(is_own, modules))
+        # Pickling a large table for each chunk would leave many workers idle.
+        is_constant = part.size_bytes > MAX_INLINE_PART_BYTES and part in self._previous_parts and not has_own_hooks
+        self._chain[position:] = [_Link(value, pickled, part, has_own_hooks, is_constant or not modules)]
+        return True
+
+
+class _SharingFinder(Pickler):
+    """A pickler that finds the objects which several items reach. It runs their hooks in the standard pool's order.
+
+    Args:
+        bound: The IDs of the objects that the function's part has.
+        kept: Large values of the last chunk. They count as shared if they occur at all, and are not searched again.
+    """
+
+    def __init__(self, reductions: Reductions, bound: Container[int], kept: Iterable[_Link]) -> None:
+        super().__init__(vars(sys.modules[MAIN]), check_portable, SimpleNamespace(write=id))
+        self.reduce_argument = reductions.reduce
+        self._bound: Final = bound
+        self._index = 0
+        #: The index of the first item that reaches each object, by its ID. The memo keeps the objects alive.
+        self._owners: Final = {id(link.value): -1 for link in kept}
+        self._repeated: Final[dict[int, object]] = {}
+        #: The classes that need no special treatment. Finding that out for each instance would be slow.
+        self._ordinary: Final[set[type]] = set()
+
+    def find(self, items: Sequence[object]) -> list[object]:
+        for self._index, item in enumerate(() if are_scalars(items) else items):
+            self.dump(item)
+        return [
+            self._repeated[key] for key in self._owners if key in self._repeated and holds_state(self._repeated[key])
+        ]
+
+    def reducer_override(self, value: Any) -> Any:
+        if type(value) in self._ordinary:
+            return NotImplemented
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and is_own(type(value).__module__) and not is_definition(value):
+            self._ordinary.add(type(value))
+        return reduced
+
+    def persistent_id(self, value: object) -> bool | None:
+        if type(value) in SCALAR_TYPES:
+            return None
+        key = id(value)
+        if key in self._bound:
+            return True
+        if self._owners.setdefault(key, self._index) == self._index:
+            return None
+        self._repeated[key] = value
+        return True
+
+
+def holds_state(value: Any) -> bool:
+    """Return whether an object, or something within it, can change."""
+    kind = type(value)
+    if kind is functools.partial:
+        return holds_state((value.func, *value.args, *value.keywords.values()))
+    if kind in (MethodType, BuiltinMethodType):
+        return holds_state(value.__self__)
+    if kind is FunctionType:
+        return bool(value.__closure__) or holds_state((value.__defaults__, *(value.__kwdefaults__ or {}).values()))
+    return is_mutable(value) or (issubclass(kind, (tuple, frozenset)) and any(map(holds_state, value)))
+
+
+def are_scalars(items: Sequence[Any]) -> bool:
+    """Return whether all items are scalars, or all are tuples of those."""
+    kinds = set(map(type, items))
+    return SCALAR_TYPES.issuperset(map(type, itertools.chain.from_iterable(items)) if kinds == {tuple} else kinds)
 
 
 def _list_copied(earlier: Sequence[_Link], later: Sequence[_Link]) -> tuple[int, ...]:

@@ -13,10 +13,11 @@ import attrs
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
-from swarm.content.dropin_format import ERROR
+from swarm.content.dropin_format import ERROR, split_verdict
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
+from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
@@ -114,11 +115,13 @@ class Outcomes:
     Attributes:
         count: The number of calls that ran. It is 0 if the task has failed as a whole, with one error for all calls.
         took_s: The time that they took, if it is known.
+        is_unchanged: The verdict on the objects that they share, if there is one.
     """
 
     def __init__(self, route: PickledRoute, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
         self.result: Final = result
         self.count = 0
+        self.is_unchanged: bool | None = None
         self.took_s: float | None = None
         self._route: Final = route
         self._entries: list[Any] = []
@@ -215,6 +218,10 @@ class Outcomes:
                 cause = escape_line(str(error)) + f"\n{error.hint}"
             NOTICES.add(f"A call of {name}() failed:\n\t{cause:.500}", key=f"{name} failed")
 
+    @property
+    def has_objects(self) -> bool:
+        return not SCALAR_TYPES.issuperset(map(type, self._entries))
+
     def has_value(self, index: int) -> bool:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None
 
@@ -231,11 +238,11 @@ class Outcomes:
         except MalformedInput as exc:
             self._error = self._describe_unreadable(exc)
             return
-        if type(entries) is not list or not entries or self.result.manifest is None:
+        if type(entries) is not list or not split_verdict(entries)[0] or self.result.manifest is None:
             self._error = self._describe_unreadable("it is not a list of results")
             return
-        self._entries = entries
-        self.count = len(entries)
+        self._entries, self.is_unchanged = split_verdict(entries)
+        self.count = len(self._entries)
         self.took_s = self.result.manifest.outcomes[0].took_s
 
     def _describe_unreadable(self, cause: object) -> TaskError:

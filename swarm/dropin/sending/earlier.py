@@ -133,8 +133,13 @@ class EarlierResults:
     def cancel_unclaimed(self) -> None:
         _earlier.cancel_unclaimed(self._client)
 
-    def find(self, call: Call, attempt: Attempt) -> Reader | str | None:
-        """Return the reader of a call's earlier result, or else the reason why there is none, if it had finished."""
+    def find(
+        self, call: Call, attempt: Attempt, verdicts: dict[TaskKey, tuple[int, bool | None]]
+    ) -> Reader | str | None:
+        """Return the reader of a call's earlier result, or else the reason why there is none, if it had finished.
+
+        ``verdicts`` gets the ``count`` and ``is_unchanged`` of that result's ``Outcomes``.
+        """
         runs = self._recorder.runs
         shipment = call.context.shipment
         route = self._swarm.build_reading_route(call.context) if shipment is None else shipment.route
@@ -152,6 +157,7 @@ class EarlierResults:
         if attempt.task not in runs.delivered:
             runs.delivered.add(attempt.task)
             self._recorder.record_delivered(attempt.task, attempt.position, outcomes.environment)
+        verdicts[attempt.task] = outcomes.count, outcomes.is_unchanged
         return self._lane.build_reader(call, outcomes, attempt.offset, is_reused=True)
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:

@@ -163,12 +163,15 @@ class Sender:
             self._shipments[name] = self._create_shipment(name, tuple(sorted(self._state.own_modules)))
         return self._shipments[name]
 
-    def share(self, parts: Iterable[Part], *, is_full: bool = False) -> None:
-        """Upload those of a call's large parts that should not travel with it, or with ``is_full``, all of them."""
+    def share(self, parts: Iterable[Part], *, is_full: bool = False, is_shared: bool = False) -> None:
+        """Upload those of a call's large parts that should not travel with it, or with ``is_full``, all of them.
+
+        With any placement, the own lane may have to finish a chunk that ``is_shared``.
+        """
         for part in parts:
             if part.inline_bytes >= MIN_PART_BYTES:
                 max_inline_bytes = 0 if part.is_used or is_full else MAX_INLINE_PART_BYTES
-                self._upload(part, max_inline_bytes, keeps_copy=self._pool.placement.falls_back)
+                self._upload(part, max_inline_bytes, keeps_copy=is_shared or self._pool.placement.falls_back)
                 part.is_used = True
 
     def summarize(self, invocation: Invocation) -> str | None:

@@ -1,7 +1,6 @@
 """Arrays and errors are those of the pool that a drop-in replaces."""
 
 from multiprocessing.reduction import ForkingPickler
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -11,7 +10,6 @@ from swarm.dropin.encoding.pickling import Pickled, reduce_for_loky, reduce_for_
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.joblib_backend import _finish
-from swarm.dropin.pickles.parts import CallPickler, Parts
 from swarm.errors import TaskError, UnsupportedValue
 from swarm.pool.futures import CallFuture
 
@@ -41,26 +39,6 @@ def test_a_small_array_can_be_resized():
     _, _, (array,), _ = CallReader([dumps((len, None))]).load(0, [], dumps(((np.arange(3),), {})))
     array.resize(5, refcheck=False)
     assert array.tolist() == [0, 1, 2, 0, 0]
-
-
-def test_chunks_that_share_the_same_objects_have_one_pickle_of_them():
-    pickled = []
-
-    class Model:
-        def __reduce__(self):
-            pickled.append(self)
-            return bytearray, (bytes(9000),)
-
-    def pickle_part(value, earlier, reduce_argument):
-        return Pickled(value, earlier, {}, lambda _: None, reduce_argument)
-
-    model = Model()
-    pickler = CallPickler(SimpleNamespace(add_called=id, pickle_part=pickle_part), Parts(), None, None)
-    (parts, first), (_, second) = (pickler.dumps(len, [number, model], {}, [model]) for number in range(2))
-    reader = CallReader([part.read() for part in parts])
-    copies = [reader.load(chunk, [1], data)[2][1] for chunk, data in [(0, first), (1, second), (1, second)]]
-    assert len(pickled) == 1
-    assert copies[0] is not copies[1] is copies[2]
 
 
 def test_a_memmap_stays_read_only_with_joblib(tmp_path):

@@ -9,13 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.api.results import Result
-from swarm.dropin.calls import Call, Context, FutureReceiver
+from swarm.dropin.calls import Call, Context, FutureReceiver, Series, SharedChunk
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Lane, Outcome
 from swarm.dropin.lanes.job import JobLane
-from swarm.dropin.notices import Caveats
 from swarm.dropin.pickles.parts import Part
-from swarm.dropin.pickles.shared_arguments import Change
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.receiving.routes import LocalPickledRoute
@@ -76,7 +74,7 @@ def schedule(count):
     return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
 
 
-def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1, change=None):
+def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1, shared=None):
     shipment = Shipment(
         definition=define_plain(ignore),
         route=Route(name=name, is_task=False),
@@ -93,11 +91,13 @@ def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksiz
     receivers = [FutureReceiver(ignore) for _ in range(count)]
     data = pickle.dumps(((), {}))
     fields = {"index": 0, "is_fixed": is_fixed, "is_alone": False, "size_bytes": 0, "map_key": None}
-    fields["change"] = change
+    fields["shared"] = shared
     calls = [
         Call(context, (), data, None, receiver, chunk=0 if is_fixed else index // chunksize, offset=index, **fields)
         for index, receiver in enumerate(receivers)
     ]
+    if shared is not None:
+        shared.pending.extend(calls)
     scheduler.reserve(calls)
     scheduler.add(calls)
     return [receiver.future for receiver in receivers]
@@ -300,13 +300,30 @@ def test_the_rest_of_a_fixed_chunk_follows_a_discarded_call():
     assert ([len(group.calls) for group in own.running], workers.running) == ([3], {})
 
 
-@pytest.mark.parametrize(("finished", "warnings"), [(3, 0), (1, 1)])
-def test_a_chunk_whose_calls_change_a_shared_argument_gets_a_warning_if_it_is_divided(finished, warnings):
-    workers, caveats = FakeLane("workers"), Caveats()
-    with caveats.hold():
-        submit(Scheduler(FakeLane("own"), workers), 3, is_fixed=True, change=Change("seen", is_returned=False))
-        workers.finish_first(finished)
-    assert ["module.function() changes seen" in message for message in caveats.held] == [True] * warnings
+def submit_shared(scheduler, count, *, is_divisible):
+    shared = SharedChunk(Series(is_divisible=is_divisible), [], Part(b"", b"", 0), count, False, is_opaque=False)
+    return submit(scheduler, count, chunksize=count, shared=shared)
+
+
+@pytest.mark.parametrize(("is_divisible", "sizes"), [(None, [3]), (False, [3]), (True, [1, 1, 1])])
+def test_a_chunk_that_shares_objects_is_divided_only_after_a_check(is_divisible, sizes):
+    workers = FakeLane("workers")
+    submit_shared(Scheduler(FakeLane("own"), workers), 3, is_divisible=is_divisible)
+    assert [len(group.calls) for group in workers.running] == sizes
+
+
+def test_later_calls_of_such_a_chunk_neither_count_nor_run_here_before_the_earlier_ones():
+    own, workers = FakeLane("own"), FakeLane("workers")
+    futures = submit_shared(Scheduler(own, workers), 3, is_divisible=True)
+    first = next(iter(workers.running))
+    workers.running[first] = workers.running.pop(first)
+    workers.finish_first(0, staying=[0])
+    workers.finish_first()
+    assert not own.running
+    workers.finish_first()
+    assert [future.done() for future in futures] == [True, False, False]
+    own.finish_first()
+    assert [future.result(0) for future in futures] == ["workers", "own", "workers"]
 
 
 def test_an_own_group_never_has_calls_of_two_chunks():

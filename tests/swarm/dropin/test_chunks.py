@@ -1,0 +1,149 @@
+"""The calls of a chunk share objects, and their hooks run, as in the standard pools."""
+
+import functools
+import json
+import os
+import pickle
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from swarm.dropin.encoding.pickling import Pickled
+from swarm.dropin.guest.layers import CallReader
+from swarm.dropin.guest.shared_objects import is_unchanged
+from swarm.dropin.pickles.parts import CallPickler, Parts
+from tests.patience import TEST_TIMEOUT_S
+
+SWARM = [Path(sys.executable).with_name("swarm"), "python", "--local"]
+PROGRAM = """
+import collections, concurrent.futures, functools, json, multiprocessing
+import joblib, numpy as np
+
+class Counted:
+    count = 0
+    def __getstate__(self):
+        Counted.count += 1
+        return {"number": Counted.count}
+    def add(self, _item):
+        self.number += 100
+        return self.number
+def read(counted, *_):
+    return counted.number
+def subtract(signal, i):
+    window = signal[i:i + 4]
+    window -= window.min()
+    return int(window.sum())
+def append(job):
+    job[-1][0].append(0)
+    return len(job[-1][0])
+def change_late(seen, number):
+    if number % 400 == 150:
+        seen.append(number)
+    return sum(seen)
+
+found = {}
+with multiprocessing.Pool(2) as pool:
+    signal, counted, holder = np.arange(44) ** 2, Counted(), ([],)
+    found["views"] = [sum(pool.starmap(subtract, [(signal, i) for i in range(40)], size)) for size in (None, 5)]
+    found["single"] = [pool.apply_async(read, [counted]).get() for _ in range(3)]
+    found["bound"] = pool.map(counted.add, range(20))
+    found["separate"] = pool.starmap(read, [(Counted(), counted) for _ in range(20)])
+    found["nested"] = pool.map(append, [collections.deque([*range(300), holder]) for _ in range(20)])
+with multiprocessing.Pool(2) as pool:
+    found["late"] = pool.map(functools.partial(change_late, []), range(2400))[::10]
+with multiprocessing.Manager() as manager, multiprocessing.Pool(2) as pool:
+    found["proxy"] = pool.starmap(read, [(counted, manager.list())] * 20)
+with concurrent.futures.ProcessPoolExecutor(2) as executor:
+    found["executor"] = [list(executor.map(counted.add, range(20), chunksize=size)) for size in (1, 3)]
+found["joblib"] = joblib.Parallel(2, batch_size=1)(joblib.delayed(read)(counted) for _ in range(6))
+print(json.dumps([found, Counted.count]))
+"""
+RESUMED = """
+import functools, json, multiprocessing, pathlib
+
+def add(seen, number):
+    seen.append(int(pathlib.Path(f"{number}.txt").read_text()))
+    return sum(seen)
+
+with multiprocessing.Pool(2) as pool:
+    print(json.dumps(pool.map(functools.partial(add, []), range(6), 3)))
+"""
+
+
+def run(directory, *command):
+    environment = os.environ | {f"XDG_{name}_HOME": str(directory / ".home") for name in ("CACHE", "DATA", "STATE")}
+    options = {"cwd": directory, "env": environment, "text": True, "timeout": TEST_TIMEOUT_S}
+    done = subprocess.run([*command, "main.py"], capture_output=True, check=False, **options)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout), done.stderr
+
+
+def create_pickler():
+    def pickle_part(value, earlier, reduce_argument):
+        return Pickled(value, earlier, {}, lambda _: None, reduce_argument)
+
+    return CallPickler(SimpleNamespace(add_called=id, pickle_part=pickle_part), Parts(), None, is_joblib=False)
+
+
+def test_the_own_lane_gives_the_values_of_python(tmp_path):
+    (tmp_path / "main.py").write_text(PROGRAM)
+    expected, _ = run(tmp_path, sys.executable)
+    assert (expected[0]["views"], expected[0]["single"]) == ([33880, 33880], [1, 2, 3])
+    assert run(tmp_path, *SWARM, "--resume")[0] == expected  # this prepares even the shortest calls
+    assert run(tmp_path, *SWARM)[0] == expected
+
+
+def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
+    (tmp_path / "main.py").write_text(RESUMED)
+    for number in range(6):
+        (tmp_path / f"{number}.txt").write_text("1")
+    assert run(tmp_path, *SWARM, "--resume")[0] == [1, 2, 3, 1, 2, 3]
+    (tmp_path / "4.txt").write_text("10")
+    values, messages = run(tmp_path, *SWARM, "--resume")
+    assert values == [1, 2, 3, 1, 11, 12]
+    assert "Reused the results of 3 of 6 calls." in messages
+
+
+@pytest.mark.parametrize("value", [3, "text", (1, None), Path("a"), np.dtype(float), range(3), len])
+def test_calls_that_share_only_constants_are_independent(value):
+    items = [(value, np.arange(3), []) for _ in range(3)]
+    assert create_pickler().share(functools.partial(print, end=value), items) is None
+
+
+@pytest.mark.parametrize("table", [np.arange(200_000), pd.DataFrame({"a": np.arange(200_000)})])
+def test_all_chunks_have_one_part_for_a_large_argument(table):
+    pickler = create_pickler()
+    large = set()
+    for chunk in range(4):
+        options = {"chunk": chunk}
+        parts, items = pickler.share(len, [(options, table, number) for number in range(3)])
+        pickler.end_chunk()
+        large.update(part for part in parts if part.size_bytes > 1000)
+        assert len(items) < 1000
+    assert len(large) == 1
+
+
+@pytest.mark.parametrize(
+    ("call", "may_divide"),
+    [
+        (lambda shared: shared["array"][:2] + 1, True),
+        (lambda shared: shared["table"].groupby("a")["b"].sum().to_dict(), True),
+        (lambda shared: shared["table"][shared["table"].a > 1].b.mean(), True),
+        (lambda shared: shared["array"][:2].fill(7), False),
+        (lambda shared: dict(shared)["seen"].append(1), False),
+        (lambda shared: shared["generator"].random(), False),
+        (lambda shared: shared["array"][:2], False),
+        (lambda shared: {"seen": shared["seen"]}, False),
+    ],
+)
+def test_a_chunk_is_divided_only_if_its_objects_are_neither_changed_nor_returned(call, may_divide):
+    table = pd.DataFrame({"a": [1, 2], "b": [0.5, 1.5]})
+    shared = {"array": np.arange(500), "table": table, "seen": [], "generator": np.random.default_rng(1)}
+    reader = CallReader([pickle.dumps((shared,), 5)])
+    (copy,) = reader.load(0, [], pickle.dumps(()))
+    assert is_unchanged(reader, 1, [call(copy)]) == may_divide
