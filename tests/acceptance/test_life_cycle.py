@@ -166,6 +166,9 @@ def test_an_exception_arrives_although_its_constructor_takes_other_arguments(use
             def __init__(self, row, why):
                 super().__init__(f"{row}: {why}")
                 self.row = row
+        class Unloadable:
+            def __reduce__(self):
+                return int, ("a",)
         def fail():
             raise Bad(3, "empty")
         def report(function, *args):
@@ -177,6 +180,7 @@ def test_an_exception_arrives_although_its_constructor_takes_other_arguments(use
             report(pool.apply, fail)
             report(executor.submit(fail).result)
             print(pool.starmap(Bad, [(4, "returned")]))
+            assert isinstance(executor.submit(id, Unloadable()).exception(), concurrent.futures.BrokenExecutor)
         report(joblib.Parallel(2), [joblib.delayed(fail)()])
         """)
     raised = "3: empty 3 True\n"

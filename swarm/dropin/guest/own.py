@@ -17,7 +17,7 @@ import select
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures.process import _ExceptionWithTraceback
+from concurrent.futures.process import BrokenProcessPool, _ExceptionWithTraceback
 from multiprocessing.connection import Connection
 from multiprocessing.reduction import ForkingPickler
 from types import SimpleNamespace
@@ -58,7 +58,7 @@ _RETRY_S: Final = 0.1
 _PLAIN: Final = SCALAR_TYPES | {bytes}
 
 _NO_SCOPE: Final = contextlib.nullcontext()
-_process: Final = SimpleNamespace(layers=LayerReader(-1), link=None, parent=os.getppid())
+_process: Final = SimpleNamespace(layers=LayerReader(-1), link=None, is_executor=False, parent=os.getppid())
 os.register_at_fork(after_in_child=lambda: vars(_process).update(parent=os.getppid()))
 
 
@@ -117,7 +117,7 @@ class SharedCalls(NamedTuple):
 
     def load(self, reader: CallReader) -> Chunk:
         """Return the rest of the chunk."""
-        function, scope, items = reader.load(0, range(1, len(self.parts)), self.items)
+        function, scope, items = _load(reader.load, 0, range(1, len(self.parts)), self.items)
         return Chunk(items[self.start :], None if self.is_starred is None else function, bool(self.is_starred), scope)
 
 
@@ -199,6 +199,7 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
         connection.close()
     _allow_children()
     _process.link = link
+    _process.is_executor = not setup.is_pool
     state = cell.create_memoryview().cast("q")
     time.sleep(_RETRY_S * _wait_until_needed(link))
     _open_witness(setup.witness)  # the program is still preparing its first calls
@@ -328,7 +329,7 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
     witness = _open_witness(task.witness)
     if task.layers:
         _call(witness, UNRECORDED, functools.partial(_load_layers, task))  # a layer may run the initializer
-    calls = pickle.loads(task.calls) if isinstance(task.calls, bytes) else task.calls  # noqa: S301 -- as above
+    calls = _load(pickle.loads, task.calls) if isinstance(task.calls, bytes) else task.calls
     if task.key is None and isinstance(calls, SharedCalls):
         calls = calls.load(CallReader(calls.parts))
     started_at = time.monotonic()
@@ -356,6 +357,16 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
                 data = _end_task(witness, values, took_s, pickle_values)
                 written = witness.written
     return (values, took_s, witness is not None and witness.files.has_appended, written), data
+
+
+def _load(load: Callable[..., Any], *args: object) -> Any:
+    """Unpickle calls. A failure would end a standard executor's process, and so differs from a call's own exception."""
+    try:
+        return load(*args)
+    except BaseException as exc:
+        if _process.is_executor:
+            raise BrokenProcessPool(f"the call cannot be unpickled: {exc!r}") from exc
+        raise
 
 
 def _call(witness: Witness | None, index: int, function: Callable[[], Any], arguments: Sequence[object] = ()) -> Any:
@@ -408,7 +419,7 @@ def _iter_calls(calls: Any) -> Iterator[tuple[Any, ...]]:
         return ((function, calls.scope, args, kwargs) for function, args, kwargs in invocations)
     parts, rows = calls
     reader = CallReader(parts)
-    return (reader.load(*row) for row in rows)
+    return (_load(reader.load, *row) for row in rows)
 
 
 def _end_task(
