@@ -7,24 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
-import hashlib
-import itertools
-import os
-import shutil
 import signal
-import socket
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from rendezvous.private_directories import delete_unneeded, note_journal, reserve_directory
 from swarm.dropin.hosts.hub import Hub
 from swarm.dropin.hosts.link import Socket
 from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
-from swarm.process.xdg import get_xdg_home
 
 if TYPE_CHECKING:
     from rendezvous.private_root import HostsApi
@@ -33,8 +26,6 @@ __all__: list[str] = []
 
 #: After this time, a hub whose program has ended is killed.
 _STOP_TIMEOUT_S: Final = 20
-#: An unused root is deleted after the time for which a journal is kept.
-_KEPT_S: Final = 7 * 24 * 3600
 _DISK_HINT: Final = "It needs a disk with free space and file locks. To choose one, set XDG_STATE_HOME."
 
 
@@ -62,30 +53,36 @@ async def _run(program: Program) -> None:
     await asyncio.wait([connections])
     stop.set()
     await serving
+    delete_unneeded()
 
 
 class _Root:
     """The ``swarm.dropin.hosts.root.Root``. ``directory`` is the hub's own."""
 
     def __init__(self, directory: Path) -> None:
+        self._data = directory / "root"
         self._socket: Final = str(directory / "workers")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
 
     async def serve(self, command: str, reservation: contextlib.ExitStack, hub: Hub, stop: asyncio.Event) -> None:
         try:
-            data = reservation.enter_context(_reserve_directory(command))
+            with contextlib.suppress(OSError):  # the root then lasts only as long as the hub's directory
+                self._data = reservation.enter_context(reserve_directory(command)) or self._data
             await asyncio.to_thread(_import_root)
             if not stop.is_set():
                 from rendezvous.private_root import serve_hub
 
-                await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
+                await serve_hub(self._data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
             hub.messages.say(f"The root for --on has failed: {exc}", _DISK_HINT)
             if not self._api.done():
                 self._api.set_exception(SwarmError("the root for --on has failed"))
 
-    async def log_in(self) -> dict[str, str]:
-        return (await self._get_api()).login
+    async def log_in(self, journal: str | None) -> dict[str, str]:
+        api = await self._get_api()
+        if journal is not None:
+            note_journal(self._data, Path(journal))
+        return api.login
 
     async def invite(self) -> str:
         return await (await self._get_api()).invite()
@@ -111,43 +108,3 @@ def _import_root() -> None:
 
     import_aiohttp()
     import_lean("structlog", KECCAK_BACKEND, "rendezvous.private_root")
-
-
-@contextlib.contextmanager
-def _reserve_directory(command: str) -> Iterator[Path]:
-    """Yield a data directory that no running program has. A command gets its last one, which has its results."""
-    parent = get_xdg_home("state") / "task-swarm" / "private-roots"
-    parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    hint = parent / f"command-{hashlib.sha256(os.fsencode(command)).hexdigest()[:16]}"
-    preferred = [hint.read_text()] if hint.exists() and hint.stat().st_size else []
-    prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
-    for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
-        with _try_lock(parent / f"{name}.lock") as is_locked:
-            if is_locked:
-                hint.write_text(name)
-                _remove_expired(parent)
-                yield parent / name
-                return
-
-
-def _remove_expired(parent: Path) -> None:
-    for path in [*parent.glob("command-*"), *parent.glob("root-*.lock")]:
-        with contextlib.suppress(OSError):
-            if time.time() - path.stat().st_mtime < _KEPT_S:
-                continue
-            with _try_lock(path) as is_locked:
-                if is_locked and path.suffix:
-                    shutil.rmtree(path.with_suffix(""), ignore_errors=True)
-                elif is_locked:
-                    path.unlink()
-
-
-@contextlib.contextmanager
-def _try_lock(path: Path) -> Iterator[bool]:
-    with path.open("w") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            yield False
-        else:
-            yield True

@@ -34,6 +34,7 @@ from swarm.process.children import Child, ChildProcesses, can_fork, start_detach
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.idle import close_idle
 from swarm.process.lazy import import_httpx
+from swarm.process.locks import try_lock
 from swarm.process.platform import supports_fork
 from swarm.process.xdg import get_xdg_home
 from swarm.protocol.identity import is_locked
@@ -346,7 +347,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     deadline = time.monotonic() + START_TIMEOUT_S
     with (directory / "start.lock").open("a") as lock:
         while time.monotonic() < deadline:
-            if _try_lock(lock):
+            if try_lock(lock):
                 try:
                     if (client := _join(settings, directory, child_env)) is not None:
                         return client
@@ -354,13 +355,6 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
                     fcntl.flock(lock, fcntl.LOCK_UN)
             time.sleep(POLL_INTERVAL_S)
     raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {directory}/root.log")
-
-
-def _try_lock(file: IO[str]) -> bool:
-    with suppress(BlockingIOError):
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        return True
-    return False
 
 
 def _build_environment(settings: LocalSettings, directory: Path, environment: Mapping[str, str]) -> dict[str, str]:

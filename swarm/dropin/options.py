@@ -85,7 +85,7 @@ def _parse(
     check_overlap(paths, read_only)
     if "TMPDIR" not in variables and is_shared_temporary(paths):
         variables += ("TMPDIR",)
-    needs_login = client is not None or bool(job.reward_wei or job.labels or job.is_spot_checked)
+    needs_login = client is not None or job.needs_workers
     grants = (grant,) if isinstance(grant, str) else tuple(grant)
     places = _choose_places(on, grants, needs_login=needs_login)
     with_local = resolve_with_local(with_local, places)

@@ -46,11 +46,10 @@ class Placement(enum.Enum):
 
 def choose_placement(options: Options) -> Placement:
     job = options.job
-    needs_workers = bool(job.reward_wei or job.labels or job.is_spot_checked)
     if options.client is None and (LAUNCH.is_local or not (options.places or has_login(os.environ))):
-        needs_job = needs_workers or job.name is not None or options.with_local is False
+        needs_job = job.needs_workers or job.name is not None or options.with_local is False
         return Placement.LOCAL_SWARM if needs_job else Placement.HERE
-    if needs_workers or options.with_local is False:
+    if job.needs_workers or options.with_local is False:
         return Placement.WORKERS_ONLY
     return Placement.BOTH if options.with_local else Placement.WORKERS
 

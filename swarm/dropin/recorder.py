@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import hashlib
-import math
 import os
 import sys
 import time
@@ -21,7 +20,7 @@ from swarm.dropin.losses import Losses, describe_repetition
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
-from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, identify
+from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
@@ -62,7 +61,7 @@ def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
     if is_resumed and not runs.is_resumed:
         explain("the program's first pool does not have resume=True")
     elif is_resumed and not runs.has_calls:
-        explain("this command has not run in this directory in the last week")
+        explain("this command has no recorded run in this directory from the last week")
     return runs
 
 
@@ -106,7 +105,6 @@ class Recorder:
     """The recorder of one pool.
 
     Attributes:
-        witness: The arguments of ``get_witness``, for the processes on this machine.
         last_chunk: The number of the last chunk that was submitted.
     """
 
@@ -114,11 +112,17 @@ class Recorder:
         self.runs: Final = runs
         self.is_resumed: Final = is_resumed
         self.losses: Final = Losses()
-        path = runs.journal.path
-        self.witness: Final = None if path is None else (bytes(path), STARTED_NS, runs.is_resumed)
         self._position: int | None = None
         self.last_chunk = -1
         self._has_results = False
+
+    @property
+    def witness(self) -> tuple[bytes, int, bool] | None:
+        """The arguments of ``get_witness`` for the processes on this machine, or None if calls are not recorded."""
+        path = self.runs.journal.path
+        if path is None or not self.runs.journal.is_recording:
+            return None
+        return bytes(path), STARTED_NS, self.runs.is_resumed
 
     def define(self, function: str, dependencies: dict[str, bytes], generators: Collection[str]) -> bytes:
         """Record what a function's calls depend on, and return one digest for all of that."""
@@ -178,7 +182,7 @@ class Recorder:
         return valid
 
     def record_sent(self, task: TaskKey, calls: Sequence[Call]) -> None:
-        self.runs.journal.add(
+        self.runs.journal.add_task(
             Sent(task, [(call.key, call.id, call.position) for call in calls], [call.state for call in calls])
         )
         self.losses.note_run(calls[0].context.name)
@@ -206,10 +210,8 @@ class Recorder:
 
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
         """Warn if a call that runs again has already appended to a file on this machine."""
-        local_tasks = self.runs.local_tasks
-        for path in filter(None, (local_tasks.appended.get(attempt.task) for attempt in attempts)):
-            # Otherwise, the program has started it afresh.
-            if 0 < identify(path, math.inf).changed_ns < STARTED_NS or local_tasks.has_kept_start(path):
+        for attempt in attempts:
+            for path in self.runs.local_tasks.list_kept_appends(attempt.task, STARTED_NS):
                 NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
 
     def _find_change(self, attempt: Attempt) -> str | None:

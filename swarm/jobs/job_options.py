@@ -86,6 +86,11 @@ class JobOptions:
         return cls(**fields, interface=interface)
 
     @property
+    def needs_workers(self) -> bool:
+        """Whether the options would be meaningless for calls on the caller's own machine."""
+        return bool(self.reward_wei or self.labels or self.is_spot_checked)
+
+    @property
     def is_spot_checked(self) -> bool:
         return self.acceptance == "spot-check"
 

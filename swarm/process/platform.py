@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import fcntl
 import functools
 import math
 import mmap
@@ -17,7 +18,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 __all__: list[str] = []
 
@@ -39,6 +40,10 @@ _REUSED_BLOCK_BYTES: Final = 16 * 1024 * 1024
 _CORE_VARIABLES: Final = ("NSLOTS", "NCPUS", "LSB_DJOB_NUMPROC")
 #: The unit of Slurm's variables for memory.
 _MIB: Final = 1024 * 1024
+_PF_FORKNOEXEC: Final = 0x40
+_MACOS_PATH_BYTES: Final = 1024
+#: A recorder of files replaces the functions in modules' namespaces with slower wrappers, but not this one.
+_open_for_reading: Final = functools.partial(os.open, flags=os.O_RDONLY)
 
 
 def boottime() -> float:
@@ -408,15 +413,87 @@ def open_write_counter() -> Iterator[Callable[[], int | None]]:
         os.close(descriptor)
 
 
+def count_written_bytes(*, without_thread: bool = False) -> float:
+    """Count what this process and its finished children have written, optionally apart from the current thread.
+
+    If the system does not tell, the result is NaN, which equals no other count.
+    """
+    try:
+        count = int(_read_fields("/proc/self/io")[3])
+        if without_thread:
+            count -= int(_read_fields("/proc/thread-self/io")[3])
+    except (IndexError, OSError):
+        return math.nan
+    return count
+
+
+def is_forked() -> bool:
+    """Return whether this process may be a fork that has not started another program."""
+    try:
+        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return True
+    return bool(int(fields[6]) & _PF_FORKNOEXEC)
+
+
+def find_descriptor_path(descriptor: int) -> str:
+    if sys.platform == "darwin":
+        return os.fsdecode(fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(_MACOS_PATH_BYTES)).partition(b"\0")[0])
+    return os.readlink(f"/proc/self/fd/{descriptor}")
+
+
+def list_shared_mappings() -> frozenset[str]:
+    """Return the paths of the files that this process can change through its memory. Only Linux tells."""
+    try:
+        pages = _read_fields("/proc/self/statm")
+        return _read_shared_mappings(int(pages[0]) - int(pages[5]))
+    except OSError:
+        return frozenset()
+
+
+@functools.lru_cache(maxsize=1)
+def _read_shared_mappings(_pages: int) -> frozenset[str]:
+    """Read the table, which takes about a millisecond. The size of all but the private data is the cache's key."""
+    table = Path("/proc/self/maps").read_bytes()
+    return frozenset(map(os.fsdecode, re.findall(rb" rw-s [^/\n]*(/.*)", table)))
+
+
+def _read_fields(path: str) -> list[bytes]:
+    descriptor = _open_for_reading(path)  # a call could close one that stayed open
+    try:
+        return os.read(descriptor, 128).split()
+    finally:
+        os.close(descriptor)
+
+
+def count_pending_c_output() -> int | None:
+    """Return the bytes in the buffer of C's ``stdout``, or None if no C library is known to have printed."""
+    libc, stdout = _open_c_stdout()
+    # The first write allocates the buffer. An unbuffered stream has a single byte from the start.
+    if not hasattr(libc, "__fbufsize") or libc.__fbufsize(stdout) <= 1:
+        return None
+    return int(libc.__fpending(stdout))
+
+
 def line_buffer_c_stdout() -> Callable[[], object]:
     """Make C libraries write each line at once, even to a pipe. Return a function that flushes unfinished lines."""
+    libc, stdout = _open_c_stdout()
+    if libc is None:
+        return lambda: None
+
+    import ctypes
+
+    line_buffered = 1  # _IOLBF
+    libc.setvbuf(stdout, None, line_buffered, ctypes.c_size_t(0))
+    return functools.partial(libc.fflush, stdout)
+
+
+@functools.cache
+def _open_c_stdout() -> tuple[Any, Any]:
     try:
         import ctypes
 
         libc = ctypes.CDLL(None)
-        stdout = ctypes.c_void_p.in_dll(libc, "__stdoutp" if sys.platform == "darwin" else "stdout")
+        return libc, ctypes.c_void_p.in_dll(libc, "__stdoutp" if sys.platform == "darwin" else "stdout")
     except (ImportError, OSError, ValueError):  # this Python is static, or was built without libffi
-        return lambda: None
-    line_buffered = 1  # _IOLBF
-    libc.setvbuf(stdout, None, line_buffered, ctypes.c_size_t(0))
-    return functools.partial(libc.fflush, stdout)
+        return None, None

@@ -49,6 +49,7 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_CACHE",
         "SWARM_IPFS",
         "SWARM_IPFS_TOKEN",
+        "SWARM_JOURNAL_MB",
         "SWARM_KEY",
         "SWARM_KUBO",
         "SWARM_ON",

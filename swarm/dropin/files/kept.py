@@ -15,7 +15,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from swarm.dropin.files.writing import KEPT_S, open_state_directory
+from swarm.process.locks import is_held
+from swarm.process.retention import has_expired, measure_tree, open_state_directory, sort_latest_first
 
 __all__: list[str] = []
 
@@ -114,36 +115,18 @@ class KeptFiles:
 def _remove_old(parent: Path, max_bytes: int) -> None:
     """Remove the directories that have not changed for a week, and those of calls' versions beyond a limit."""
     room_bytes = max_bytes
-    for directory in sorted(parent.iterdir(), key=_read_time, reverse=True):
+    for directory in sort_latest_first(parent.iterdir()):
         with contextlib.suppress(OSError):  # another program is doing the same
-            if _is_in_use(directory):
+            if is_held(directory, counts_shared=True):
                 continue
             status = directory.stat()
-            if time.time() - status.st_mtime > KEPT_S:
+            if has_expired(directory):
                 shutil.rmtree(directory)
                 continue
             for section in (*directory.glob(f"{_SET_ASIDE}*"), *directory.glob(f"{_INTERMEDIATE}*")):
-                size_bytes = sum(file.stat().st_size for file in section.rglob("*") if file.is_file())
+                size_bytes = measure_tree(section)
                 if size_bytes <= room_bytes:
                     room_bytes -= size_bytes
                 else:
                     shutil.rmtree(section)
                     os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
-
-
-def _is_in_use(directory: Path) -> bool:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError as exc:
-        return isinstance(exc, BlockingIOError)
-    finally:
-        os.close(descriptor)
-    return False
-
-
-def _read_time(directory: Path) -> float:
-    try:
-        return directory.stat().st_mtime
-    except OSError:  # another program has removed it
-        return 0.0

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple, Self
 
 from swarm.content.file_archive import Action, digest_pieces, find_entry, read_file
 from swarm.process.platform import exchange_paths, rename_exclusively
-from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
@@ -22,7 +21,6 @@ STAGING_PREFIX: Final = ".swarm-staged-"
 _DISPLACED_PREFIX: Final = ".swarm-replaced-"
 #: With the prefix, this many characters fit the 255 bytes of a name.
 _NAME_CHARS: Final = 50
-KEPT_S: Final = 7 * 24 * 3600
 _ABANDONED_S: Final = 24 * 3600
 #: The kernel can stop a write between two pages.
 _PAGE_BYTES: Final = 4096
@@ -168,13 +166,6 @@ def delete_directory(path: str) -> bool:
 
 def _choose_hidden_name(path: str, directory: str) -> str:
     return f"{directory}/{_DISPLACED_PREFIX}{os.urandom(8).hex()}-{os.path.basename(path)[-_NAME_CHARS:]}"
-
-
-def open_state_directory(section: str) -> Path:
-    """Return a private directory, which is created if necessary."""
-    directory = get_xdg_home("state") / "task-swarm" / section
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    return directory
 
 
 def stage(path: str, content: Iterable[bytes], cleanup: contextlib.ExitStack, *, is_private: bool) -> str:

@@ -15,7 +15,7 @@ EVENT_S: Final = 1.5e-6
 
 
 class Budget:
-    """Some seconds, and a share of the time in calls.
+    """Some seconds, and a share of the time in calls. It is charged CPU time, so a busy machine does not record less.
 
     Attributes:
         earned_s: That share so far.
@@ -31,11 +31,11 @@ class Budget:
         #: The time until which the current call has earned its share, or None between calls.
         self._counted_at: float | None = None
 
-    def start_call(self, now: float) -> None:
-        self._counted_at = now
+    def start_call(self) -> None:
+        self._counted_at = monotonic()
 
-    def end_call(self, now: float) -> None:
-        self._earn(now)
+    def end_call(self) -> None:
+        self._earn(monotonic())
         self._counted_at = None
 
     def count_left_s(self) -> float:

@@ -1,6 +1,7 @@
 """The record of the files and variables that calls use on the program's own files.
 
-Only what goes through Python is seen, and the files that a call names to a C library or a subprocess.
+It has what goes through Python, and the files that a call names to a C library or a subprocess. For the files that
+stay open between calls, see ``held_files``.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import posix  # the functions of os are wrapped
 import stat
 from collections.abc import Callable, Sequence
 from threading import get_ident
-from time import monotonic
+from time import thread_time
 from types import FrameType
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
+from swarm.dropin.guest.printing import Printing
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
@@ -61,12 +63,16 @@ class LocalRecorder(FileRecorder):
         save: Adds a record to the journal.
 
     Attributes:
-        has_appended: A call has opened a file for appending.
+        appended: The files that calls have opened for appending.
+        databases: The files to which calls have connected with ``sqlite3``.
+        printing: Their output.
     """
 
     def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
         super().__init__()
-        self.has_appended = False
+        self.appended: Final[set[bytes]] = set()
+        self.databases: Final[set[str]] = set()
+        self.printing: Final = Printing(budget)
         self.observations: Final = Observations(budget, started_ns, save)
         self._budget: Final = budget
         self._started_ns: Final = started_ns
@@ -93,6 +99,10 @@ class LocalRecorder(FileRecorder):
         #: These change all the time, or have too many members.
         self._skipped_trees: Final = {_TEMPORARY, os.environ.get("HOME"), os.environ.get("TMPDIR")}
 
+    @property
+    def has_appended(self) -> bool:
+        return bool(self.appended)
+
     def install(self, *, is_remote: bool) -> None:
         hooks = Hooks(self, _is_program)
         hooks.install(is_remote=is_remote)
@@ -115,15 +125,14 @@ class LocalRecorder(FileRecorder):
 
     def start_call(self, index: int, call: Sequence[object]) -> None:
         if not self._budget.is_spent:
-            started_at = monotonic()
+            started_at = thread_time()
             if self._task is None:
                 self._forget_events()
             self.observations.start_call(call)
             self._call = call
             self._note_arguments(call)
-            now = monotonic()
-            self._budget.spend(now - started_at)
-            self._budget.start_call(now)
+            self._budget.spend(thread_time() - started_at)
+            self._budget.start_call()
         self._index = index
 
     def end_call(self) -> None:
@@ -133,8 +142,8 @@ class LocalRecorder(FileRecorder):
         self._call = ()
         if index is None or self._budget.is_spent:
             return
-        ended_at = monotonic()
-        self._budget.end_call(ended_at)
+        ended_at = thread_time()
+        self._budget.end_call()
         if self._has_moved:
             self._note_arguments(call)
         if self._trees:
@@ -147,7 +156,7 @@ class LocalRecorder(FileRecorder):
             self._overwritten.clear()
             self._temporary.clear()
             self._noted.clear()
-        self._budget.spend(monotonic() - ended_at)
+        self._budget.spend(thread_time() - ended_at)
 
     def note_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event != "open":
@@ -156,6 +165,8 @@ class LocalRecorder(FileRecorder):
                 self._forget_events()
             if not self._budget.is_spent:
                 self._observe(super().note_event, event, args)
+        elif args[0] in (1, "/dev/stdout"):
+            self.printing.note_direct_write()
         elif not isinstance(args[0], int) and (args[2] & os.O_APPEND or not self._budget.is_spent):
             flags = args[2]
             if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
@@ -169,14 +180,14 @@ class LocalRecorder(FileRecorder):
     def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
         if self._index is None or (thread := get_ident()) in self._busy:
             return
-        started_at = monotonic()
+        started_at = thread_time()
         self._busy.add(thread)
         try:
             if not _is_internal(next(iter_frames())):
                 method(*args, **options)
         finally:
             self._busy.discard(thread)
-            self._budget.spend(monotonic() - started_at + EVENT_S)
+            self._budget.spend(thread_time() - started_at + EVENT_S)
 
     def _note_use(self, use: Use, file: str) -> None:
         if use is not Use.WRITTEN and (use, file) not in self._noted:
@@ -187,6 +198,10 @@ class LocalRecorder(FileRecorder):
         method(*args)
         if self.observations.misses == misses:  # a missing file may appear, and be gone again before the next run
             self._noted.add(key)
+
+    def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
+        self.printing.note_command(args, options.get("stdout"))
+        super()._on_command(_process, args, *others, **options)
 
     def _on_variable(self, _variables: object, key: str | bytes) -> None:
         if key in self._noted:
@@ -205,7 +220,7 @@ class LocalRecorder(FileRecorder):
 
     def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
         path = os.path.abspath(file)
-        if not _matters(path):
+        if not is_user_path(path):
             return None
         # Libraries look for their settings and caches in hidden directories.
         if not is_opened and "/." in path.removeprefix(self.observations.directory) and not _is_called_by_program():
@@ -220,6 +235,8 @@ class LocalRecorder(FileRecorder):
             return
         if caller.f_code.co_name == "mkdtemp":
             self._temporary.append(path)
+        if operation is Operation.CONNECT:
+            self.databases.add(self._resolve(path))
         if operation in _OVERWRITING:
             self._overwritten.add(path)
         self._add_write(operation, path)
@@ -227,7 +244,7 @@ class LocalRecorder(FileRecorder):
     def _add_write(self, operation: Operation, path: str) -> None:
         is_appended = operation is Operation.APPEND
         if is_appended or not (self._budget.is_spent or (self._task is None and self._index == UNRECORDED)):
-            self._add_output(path, is_appended=is_appended)
+            self.add_output(path, is_appended=is_appended)
 
     def _add_use(self, use: Use, path: str) -> None:
         if path in self._overwritten or self._budget.is_spent:
@@ -263,7 +280,7 @@ class LocalRecorder(FileRecorder):
             exists = posix.access(text, os.F_OK)
             if exists or PATH.search(text):
                 with contextlib.suppress(OSError):  # the working directory is gone
-                    if _matters(path := os.path.abspath(text)):
+                    if is_user_path(path := os.path.abspath(text)):
                         self._named.setdefault(path, identify(os.fsencode(path), math.inf) if exists else None)
 
     def _examine_trees(self) -> None:
@@ -292,7 +309,7 @@ class LocalRecorder(FileRecorder):
             # A file that is older than the run, or that Python has read, may have been changed by the user instead.
             is_new = before in (None, ABSENT) or (before and before.changed_ns >= self._started_ns)
             if after != before and is_new and not self.observations.has_read(path):
-                self._add_output(path, is_appended=False)
+                self.add_output(path, is_appended=False)
             else:
                 self._add_observation(kind, path)
 
@@ -303,12 +320,13 @@ class LocalRecorder(FileRecorder):
         if not find_root(path, self._temporary):
             self.observations.add(kind, path, is_lasting=self._task is None)
 
-    def _add_output(self, file: str, *, is_appended: bool) -> None:
+    def add_output(self, file: str, *, is_appended: bool) -> None:
         real = self._resolve(file)
         path = os.fsencode(real)
-        if self._written.get(path, ()) != self._task and "__pycache__" not in real and _matters(real):
+        if self._written.get(path, ()) != self._task and "__pycache__" not in real and is_user_path(real):
             self._written[path] = self._task
-            self.has_appended |= is_appended
+            if is_appended:
+                self.appended.add(path)
             if self._task is not None:
                 self._save(Opened(self._task, path, is_appended))
 
@@ -331,7 +349,7 @@ def _is_internal(frame: FrameType) -> bool:
 def _is_program(frame: FrameType) -> bool:
     if get_package(frame) == "swarm":
         return not _is_internal(frame)
-    return _matters(frame.f_code.co_filename)
+    return is_user_path(frame.f_code.co_filename)
 
 
 def _is_called_by_program() -> bool:
@@ -346,5 +364,5 @@ def _is_link(path: str) -> bool:
         return False
 
 
-def _matters(path: str) -> bool:
+def is_user_path(path: str) -> bool:
     return not path.startswith(_VOLATILE) and not is_library(path)

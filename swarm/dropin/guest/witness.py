@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
+import _posixshmem
 import contextlib
 import functools
 import math
 import os
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from time import monotonic
-from typing import Any, Final
+from time import thread_time
+from typing import Final
 
-from swarm.dropin.guest.budget import EVENT_S, Budget
+from swarm.dropin.guest.budget import Budget
+from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
-from swarm.dropin.resuming.records import Begun, Record, Returned, TaskKey, Witnessed, append_record
+from swarm.dropin.resuming.records import Begun, Identity, Record, Returned, TaskKey, Witnessed, append_record
+from swarm.functions.wrappers import watch_method
+from swarm.process.open_files import has_unnamed_shared_memory
+from swarm.process.platform import count_written_bytes
+from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
 __all__: list[str] = []
 
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.
 _FREE_S: Final = 0.1
-#: An estimate, because this is too short to measure.
-_WRITE_S: Final = 0.4e-6
-_MAX_OUTPUT_BYTES: Final = 16_000_000
-#: Printed text is joined when it has about this size. Each piece also has a header.
-_BATCH_BYTES: Final = 100_000
-_PIECE_BYTES: Final = 50
-_MAX_DISK_SHARE: Final = 0.1
-_DISK_CHECK_BYTES: Final = 1_000_000
 
 
 class Witness:
@@ -50,30 +47,33 @@ class Witness:
         self._journal: Final = _JournalWriter(journal)
         self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append)
         self._task: TaskKey | None = None
-        self._index: int | None = None
-        self._output: dict[int, list[tuple[str, Any]]] = {}
-        self._output_bytes = 0
-        #: The latest pieces of text, which all went to ``_stream``.
-        self._texts: Final[list[str]] = []
-        self._stream = "stdout"
-        self._batch_bytes = 0
+        self._allowance: Final = Allowance(os.fsdecode(journal))
+        self._held: Final = HeldFiles(self.files, journal, started_ns)
+        self._printing: Final = self.files.printing
+        #: What the process had written before the task, apart from records. It is counted only if that matters.
+        self._written_bytes: float | None = None
+        self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
-        for name in () if is_remote else ("stdout", "stderr"):
-            with contextlib.suppress(AttributeError):
-                stream = getattr(sys, name)
-                write = stream.write
-                stream.write = self._wrap_write(name, write)
-                self.budget.on_spent.append(functools.partial(setattr, stream, "write", write))
+        watch_method(_posixshmem, "shm_open", self._note_shared_memory)
+        if not is_remote:
+            self._printing.install()
 
     def start_task(self, task: TaskKey) -> None:
+        started_at = thread_time()
         self._task = task
         self.files.start_task(task)
         if self._is_remote:
             self._journal.append(Begun(task))
+        if not self.budget.is_spent:
+            self._held.start_task()
+            self._printing.start_task()
+            if self._held.inherited or self._printing.pending_bytes is not None:
+                self._written_bytes = count_written_bytes() - self._journal.written_bytes
+            self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
-        """Save the task's record, and the pickle of its values unless the disk is too full for that."""
-        started_at = monotonic()
+        """Save the task's record, and the pickle of its values if it can be reused."""
+        started_at = thread_time()
         task = self._task
         if task is None:
             return
@@ -81,27 +81,31 @@ class Witness:
         written = self.files.end_task()
         self.written = list(written)
         read = self.files.observations
-        is_complete = not self.budget.is_spent and self._output_bytes <= _MAX_OUTPUT_BYTES
-        output = self._output if is_complete else None
-        records: list[Record] = [Witnessed(task, read.lasting, written, output, self.budget.is_spent, read.own)]
-        if values is not None and is_complete and self._journal.has_room(len(values)):
+        is_abandoned = self.budget.is_spent
+        try:
+            objection = None if is_abandoned else self._find_objection(written, values or b"")
+        except OSError as exc:
+            objection = f"their files could not be examined ({exc.strerror})"
+        output = None if is_abandoned or objection else self._printing.output
+        records: list[Record] = [
+            Witnessed(task, read.lasting, written, output, is_abandoned, read.own, self._held.tails, objection)
+        ]
+        if values is not None and output is not None:
             records.insert(0, Returned(task, values))
         if self._journal.append(*records):
             read.lasting = []
         read.own = {}
-        self._output = {}
-        self._output_bytes = 0
-        self.budget.spend(monotonic() - started_at)
+        self.budget.spend(thread_time() - started_at)
 
     def start_call(self, index: int, call: Sequence[object]) -> None:
         """Begin the record of a call, given its function and arguments."""
         self.files.start_call(index, call)
-        self._index = index
+        if self._task is not None:
+            self._printing.select_call(index)
 
     def end_call(self) -> None:
-        if self._texts:
-            self._collect_output()
-        self._index = None
+        if self._task is not None:
+            self._printing.select_call(None)
         self.files.end_call()
 
     @contextlib.contextmanager
@@ -120,33 +124,26 @@ class Witness:
         finally:
             self.end_call()
 
-    def _wrap_write(self, stream: str, write: Callable[[str], int]) -> Callable[[str], int]:
-        texts = self._texts
+    def _find_objection(self, written: dict[bytes, Identity], values: bytes) -> str | None:
+        """Complete a task's outputs, and return the reason why it cannot be reused, if there is one."""
+        # The size of a file to which several processes append says nothing about this one.
+        sizes = [max(0, one.size_bytes) for path, one in written.items() if path not in self.files.appended]
+        has_other_writes = True
+        if self._written_bytes is not None:
+            known_bytes = self._written_bytes + self._journal.written_bytes + self._printing.size_bytes
+            has_other_writes = count_written_bytes() - known_bytes not in (0, sum(sizes))
+        if objection := self._held.end_task(written, has_other_writes=has_other_writes):
+            return objection
+        if self._shares_memory:
+            return "their process could write to shared memory"
+        if self._is_remote:
+            return None  # the root has its values and its output
+        if not self._allowance.has_room(len(values) + self._printing.size_bytes):
+            return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
+        return self._printing.find_objection(sizes, has_other_writes=has_other_writes)
 
-        def write_and_record(text: str) -> int:
-            count = write(text)
-            if self._index is not None and self._task is not None and not self.budget.is_spent:
-                if self._stream is not stream or self._batch_bytes > _BATCH_BYTES:
-                    self._collect_output()
-                    self._stream = stream
-                texts.append(text)
-                self._batch_bytes += len(text) + _PIECE_BYTES
-            return count
-
-        return write_and_record
-
-    def _collect_output(self) -> None:
-        texts = self._texts[:]
-        del self._texts[: len(texts)]  # another thread may be printing
-        self._batch_bytes = 0
-        data = "".join(texts).encode(errors="surrogatepass")
-        self._output_bytes += len(data)
-        if data and self._index is not None and self._output_bytes <= _MAX_OUTPUT_BYTES:
-            pieces = self._output.setdefault(self._index, [])
-            if not pieces or pieces[-1][0] != self._stream:
-                pieces.append((self._stream, bytearray()))
-            pieces[-1][1].extend(data)
-        self.budget.spend(len(texts) * _WRITE_S + EVENT_S)
+    def _note_shared_memory(self, *_args: object, **_options: object) -> None:
+        self._shares_memory = True
 
 
 class _JournalWriter:
@@ -156,26 +153,14 @@ class _JournalWriter:
         self._path: Final = path
         self._descriptor = -1
         self._status: os.stat_result | None = None
-        self._unchecked_bytes = _DISK_CHECK_BYTES
-
-    def has_room(self, size_bytes: int) -> bool:
-        """Return whether the journal can grow without taking too much of the disk's free space."""
-        self._unchecked_bytes += size_bytes
-        if self._unchecked_bytes < _DISK_CHECK_BYTES:
-            return True
-        with contextlib.suppress(OSError):
-            disk = os.statvfs(self._path)
-            if os.path.getsize(self._path) + size_bytes < disk.f_bavail * disk.f_frsize * _MAX_DISK_SHARE:
-                self._unchecked_bytes = 0
-                return True
-        return False
+        self.written_bytes = 0
 
     def append(self, *records: Record | Begun) -> bool:
         try:
             if not self._is_open():
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
                 self._status = os.fstat(self._descriptor)
-            append_record(self._descriptor, *records)
+            self.written_bytes += append_record(self._descriptor, *records)
         except OSError:  # a task without its record is not reused
             return False
         return True

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import fcntl
 import getopt
 import os
 import shlex
@@ -13,6 +11,7 @@ from typing import Final
 from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.shell import QUEUE_GUARD
+from swarm.process.locks import is_held
 
 __all__: list[str] = []
 
@@ -61,12 +60,7 @@ class Prompts:
 
     def is_open(self) -> bool:
         """Return whether a prompt is waiting for its answer."""
-        with contextlib.suppress(FileNotFoundError), self._lock_file.open("rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                return True
-        return False
+        return is_held(self._lock_file)
 
 
 def _has_terminal() -> bool:

@@ -100,7 +100,7 @@ class Hub:
         """Answer the method of ``swarm.dropin.hosts.client.Hub`` with this name."""
         if name == "log_in":
             self._services.journal = arguments["journal"]
-            return await self._services.root.log_in()
+            return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
         if name == "allow_wheels":

@@ -13,8 +13,8 @@ __all__: list[str] = []
 class Root(Protocol):
     """The hub's private root. A worker is identified by a label that only it has. The coroutines wait for the start."""
 
-    async def log_in(self) -> dict[str, str]:
-        """Return the ``url`` and the ``key`` with which the program can send code."""
+    async def log_in(self, journal: str | None) -> dict[str, str]:
+        """Return the ``url`` and the ``key`` with which the program can send code, given its journal."""
 
     async def invite(self) -> str:
         """Return a join link for one trusted worker."""

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import itertools
 import os
 import shutil
 import socket
 import stat
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from swarm.process.locks import try_lock
+from swarm.process.retention import has_expired
 from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
@@ -33,7 +33,7 @@ def locate_cache() -> Path:
 def remove_expired(directory: Path) -> None:
     with contextlib.suppress(OSError):
         for path in directory.iterdir():
-            if time.time() - path.lstat().st_mtime > EXPIRY_S:
+            if has_expired(path, EXPIRY_S):
                 _remove(path)
 
 
@@ -45,9 +45,7 @@ def open_workspace() -> Iterator[Path]:
         workspace = parent / f"{socket.gethostname()}-{number}"
         workspace.mkdir(mode=0o700, exist_ok=True)
         with (workspace / "held").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not try_lock(lock):
                 continue
             workspace.touch()
             remove_expired(parent)

@@ -30,16 +30,17 @@ _PLACE_FLAGS: Final = frozenset({"--on", "--with-local", "--no-local"})
 
 
 class _Program(NamedTuple):
-    """An interpreter, its arguments and its runtime directory.
+    """An interpreter and its arguments.
 
     Attributes:
-        ignores_variables: It is a command that asks Python to ignore variables such as ``PYTHONPATH``, as pipx's do.
+        flags: The options for Python in the first line of an installed command.
+        name: What notices call it.
     """
 
     python: str
     arguments: Sequence[str]
-    runtime: str
-    ignores_variables: bool = False
+    flags: Sequence[str] = ()
+    name: str = "The program"
 
 
 def launch_program(
@@ -53,51 +54,64 @@ def launch_program(
         options = {**options, "on": (), "grant": ()}
     else:
         options = {"grant": (), **options, "on": options.get("on") or None}  # None leaves it to the variable
-    budget_wei, places = _check_values(options)
+    budget_wei, places, needs_workers = _check_values(options)
     options = {**options, **_check_paths(options)}
     if not places:
         options["with_local"] = resolve_with_local(options["with_local"])
-    program = _find_program(arguments, may_run_plainly=not is_dry_run and options["with_local"] is not False)
-    command = [program.python, *program.arguments]
+    program = _find_program(arguments)
+    command = [program.python, *allow_variables(program.flags), *program.arguments]
     if not (places or is_local or options["with_local"] is not None):
         _note_misplaced_option(arguments)
-    launch: dict[str, Any] = {"runtime": program.runtime, "options": options}
+    launch: dict[str, Any] = {"options": options}
     launch["started_at"] = started_at
     launch["is_local"] = is_local
-    launch["ignores_variables"] = program.ignores_variables
+    launch["ignores_variables"] = has_flag(program.flags, "EI")  # as the commands of pipx do
     launch["installation"] = get_own_installation()
     has_root = not is_local and bool(places or has_login(os.environ))
     launch["login"] = {"is_local": not has_root, "has_saved_login": uses_saved_login(os.environ)}
-    variables, launch["variables"] = _build_variables(program, is_resumed=options["resume"])
-    if not is_dry_run:
-        if places:
-            access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
-            launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
-        is_dormant = not has_root or bool(resolve_with_local(options["with_local"], places))
-        launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
+    variables, launch["variables"] = _build_variables(
+        command[1:], ignores_variables=launch["ignores_variables"], is_resumed=options["resume"]
+    )
+    with_local = resolve_with_local(options["with_local"], places)
+    launch["may_run_plainly"] = not (is_dry_run or needs_workers or with_local is False)
+    with _falling_back(program, is_allowed=launch["may_run_plainly"]):
+        if has_flag(program.flags, "S"):
+            raise ConfigurationError("it starts Python with -S, which keeps its pools from being replaced")
+        launch["runtime"] = find_runtime(program.python)
+        if not is_dry_run:
+            if places:
+                access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
+                launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
+            is_dormant = not has_root or bool(with_local)
+            launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)
     os.execve(program.python, command, variables)  # noqa: S606 -- the user's own command
 
 
-def _find_program(arguments: Sequence[str], *, may_run_plainly: bool) -> _Program:
-    """Return what to run. An installed command whose pools cannot be replaced takes over this process, if it may."""
+def _find_program(arguments: Sequence[str]) -> _Program:
     _, index = split_flags(arguments)
     if index is None or (path := locate_command(arguments[index])) is None:
-        python = find_python()
-        return _Program(python, arguments, find_runtime(python))
+        return _Program(find_python(), arguments)
     command = read_command(path)
     rest = [*arguments[:index], command.script, *arguments[index + 1 :]]
+    return _Program(command.python, rest, command.flags, arguments[index])
+
+
+@contextlib.contextmanager
+def _falling_back(program: _Program, *, is_allowed: bool) -> Iterator[None]:
+    """Run a program as under ``python`` if its preparation fails, provided that its calls may run here."""
     try:
-        if has_flag(command.flags, "S"):
-            raise ConfigurationError("it starts Python with -S, which keeps its pools from being replaced")
-        runtime = find_runtime(command.python)
-    except ConfigurationError as exc:
-        if not may_run_plainly:
-            raise ConfigurationError(f"{arguments[index]} cannot use workers, because {exc}") from exc
-        reason = str(exc).partition("\n")[0]
-        _notify(f"{arguments[index]} runs on this machine, because {reason}.")
-        os.execv(command.python, [command.python, *command.flags, *rest])  # noqa: S606 -- the user's own command
-    return _Program(command.python, [*allow_variables(command.flags), *rest], runtime, has_flag(command.flags, "EI"))
+        yield
+    except (ConfigurationError, OSError) as exc:
+        reason = str(exc)
+        if isinstance(exc, OSError):
+            reason = f"swarm python cannot prepare its files: {exc}"
+        if not is_allowed:
+            message = f"{program.name} cannot use workers, because {reason}"
+            raise ConfigurationError(message, hint=getattr(exc, "hint", None)) from exc
+        with contextlib.suppress(OSError):  # the standard error may be on the full disk too
+            _notify(f"{program.name} runs as under python, because {reason.splitlines()[0].rstrip(':')}.")
+        os.execv(program.python, [program.python, *program.flags, *program.arguments])  # noqa: S606 -- the user's own
 
 
 def _note_misplaced_option(arguments: Sequence[str]) -> None:
@@ -118,29 +132,31 @@ def _notify(notice: str) -> None:
     print(wrap_notice(notice), file=sys.stderr, flush=True)
 
 
-def _build_variables(program: _Program, *, is_resumed: bool) -> tuple[dict[str, str], dict[str, str]]:
+def _build_variables(
+    arguments: Sequence[str], *, ignores_variables: bool, is_resumed: bool
+) -> tuple[dict[str, str], dict[str, str]]:
     """Return the variables with which Python starts, and those that the program gets back once it has started."""
     variables = dict(os.environ)
     names = {"PYTHONPATH"}
-    if program.ignores_variables:
+    if ignores_variables:
         names = {name for name in variables if name.startswith("PYTHON")} - {"PYTHONHASHSEED"}
     original = {name: variables.pop(name) for name in names if name in variables}
-    python_path = None if program.ignores_variables else original.get("PYTHONPATH")
+    python_path = None if ignores_variables else original.get("PYTHONPATH")
     variables["PYTHONPATH"] = os.pathsep.join(filter(None, (_STARTUP_DIRECTORY, python_path)))
     if not variables.get("PYTHONHASHSEED", "").isdecimal():  # workers can only be given a seed that is known
-        variables["PYTHONHASHSEED"] = str(_choose_hash_seed(program.arguments, is_resumed=is_resumed))
+        variables["PYTHONHASHSEED"] = str(_choose_hash_seed(arguments, is_resumed=is_resumed))
     return variables, original
 
 
-def _check_values(options: Mapping[str, Any]) -> tuple[int | None, tuple[Place, ...]]:
-    """Check the options that have values other than paths, and return the budget and the places."""
+def _check_values(options: Mapping[str, Any]) -> tuple[int | None, tuple[Place, ...], bool]:
+    """Check the options that have values other than paths. Return the budget, the places and ``needs_workers``."""
     if all(value in (None, True, False, ()) for name, value in options.items() if name not in ("files", "read", "on")):
-        return None, resolve_places(options["on"])
+        return None, resolve_places(options["on"]), False
 
     from swarm.dropin.options import parse_options
 
     parsed = parse_options(**options)
-    return parsed.job.budget_wei, parsed.places
+    return parsed.job.budget_wei, parsed.places, parsed.job.needs_workers
 
 
 def _check_paths(options: Mapping[str, Any]) -> dict[str, tuple[str, ...]]:

@@ -68,7 +68,8 @@ def prepare_runtime(python: str) -> Path:
 def _install(requirements: list[str], python: str, abi: str, target: Path) -> None:
     try:
         Indexes(Path.cwd()).run(
-            ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={target}"]
+            ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={target}"],
+            purpose=f"install the packages that swarm python needs for {python}",
         )
     except ConfigurationError as exc:
         if not re.match(r"cpython-\d+t", abi):

@@ -12,21 +12,31 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from swarm.dropin.files.writing import KEPT_S, open_state_directory
-from swarm.dropin.resuming.records import Record, Returned, Started, TaskKey, append_record, read_records
+from swarm.dropin.resuming.records import (
+    LENGTH_BYTES,
+    Record,
+    Returned,
+    Sent,
+    Started,
+    TaskKey,
+    append_record,
+    read_records,
+)
 from swarm.pool.log import POOL_LOG
+from swarm.process import retention
+from swarm.process.retention import UNFINISHED
 
 __all__: list[str] = []
 
 _SUFFIX: Final = ".journal"
-#: A file with this suffix exists from a run's first result until it ends without an exception.
-_UNFINISHED: Final = ".unfinished"
 #: A killed program may have written a file for this long after its last record.
 _LAST_WRITE_NS: Final = 10**9
 #: A pipe such as ``tee`` may write the program's last output this much later.
 _PIPE_NS: Final = 20_000_000
-#: The limit on all journals that are not the latest of their command.
-MAX_OLD_BYTES: Final = 100_000_000
+_AT_LIMIT: Final = (
+    "Further calls are not recorded for --resume, because the journals have reached\n"
+    f"their limit. Free some disk space, or set {retention.LIMIT_VARIABLE}."
+)
 
 
 class Journal:
@@ -42,6 +52,7 @@ class Journal:
         written_ns: The time of their last record, or of their exit.
         ended_ns: The time until which they may have written files.
         follows_unfinished: The previous run of this command did not finish, and is not being resumed.
+        is_recording: Further calls are recorded.
     """
 
     def __init__(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
@@ -50,16 +61,27 @@ class Journal:
         self.ended_ns = 0
         self.follows_unfinished = False
         self.path: Path | None = None
+        self.is_recording = not retention.is_recording_off()
         self._descriptor = -1
+        self._earlier_bytes = 0
         #: The offset and the size of each task's values. They may not all fit in memory.
         self._values: Final[dict[TaskKey, tuple[int, int]]] = {}
-        with self._survive_errors():
-            self._open(directory, arguments, is_resumed=is_resumed)
+        if self.is_recording or is_resumed:
+            with self._survive_errors():
+                self._open(directory, arguments, is_resumed=is_resumed)
+        self._allowance: Final = retention.Allowance(str(self.path))
 
     def add(self, record: Record) -> None:
+        """Append a record. At the limit, changes to files still count, because they can outdate the recorded calls."""
         if self.path is not None:
             with self._survive_errors():
                 append_record(self._descriptor, record)
+
+    def add_task(self, record: Sent) -> None:
+        if self.is_recording and not self._allowance.has_room(0):
+            self._stop_recording()
+        if self.is_recording:
+            self.add(record)
 
     def read_values(self, task: TaskKey) -> bytes | None:
         """Return the pickled values of an earlier task of the own lane, if they were kept."""
@@ -78,9 +100,9 @@ class Journal:
         if self.path is not None:
             with contextlib.suppress(OSError):
                 if is_finished:
-                    self.path.with_suffix(_UNFINISHED).unlink()
+                    self.path.with_suffix(UNFINISHED).unlink()
                 else:
-                    self.path.with_suffix(_UNFINISHED).touch()
+                    self.path.with_suffix(UNFINISHED).touch()
 
     def note_end(self) -> None:
         """Set the journal's time, so that the program's own outputs do not seem to be later changes."""
@@ -92,9 +114,20 @@ class Journal:
                 os.utime(self._descriptor, ns=(ended_ns, ended_ns))
 
     def discard(self) -> None:
-        if self.path is not None:
+        """Drop this run's records, and keep those of the runs that it has resumed."""
+        if self._earlier_bytes:
+            with contextlib.suppress(OSError):
+                os.ftruncate(self._descriptor, self._earlier_bytes)
+                # Other processes may still append. A reader stops at these zeros.
+                os.ftruncate(self._descriptor, self._earlier_bytes + LENGTH_BYTES)
+        elif self.path is not None:
             _delete(self.path)
-            self.path = None
+        self.path = None
+        self.is_recording = False
+
+    def _stop_recording(self) -> None:
+        self.is_recording = False
+        POOL_LOG.warning(_AT_LIMIT)
 
     def _open(self, directory: str, arguments: Sequence[str], *, is_resumed: bool) -> None:
         folder = _open_folder(directory, arguments)
@@ -105,16 +138,16 @@ class Journal:
         if is_resumed and (previous := _choose_previous(ended, command)):
             if not same:
                 POOL_LOG.warning("Resuming an unfinished run of this script that had other arguments.")
-                previous.with_suffix(_UNFINISHED).rename(path.with_suffix(_UNFINISHED))
+                previous.with_suffix(UNFINISHED).rename(path.with_suffix(UNFINISHED))
                 previous = previous.rename(path)
             path = previous
             self.written_ns = path.stat().st_mtime_ns
             self.ended_ns = self.written_ns + _LAST_WRITE_NS
             with path.open("r+b") as file:
                 self._read(file)
-                file.truncate(file.tell())
+                self._earlier_bytes = file.truncate(file.tell())
         elif same:
-            self.follows_unfinished = same[0].with_suffix(_UNFINISHED).exists()
+            self.follows_unfinished = same[0].with_suffix(UNFINISHED).exists()
         elif not is_resumed and _has_misplaced_option(ended, directory, arguments):
             POOL_LOG.warning("No results are reused, because --resume must come before the script's name.")
         self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
@@ -124,6 +157,10 @@ class Journal:
             _delete(old)
         with contextlib.suppress(OSError):  # this run's journal does not depend on it
             _delete_old(folder.parent, own=path)
+        if self.is_recording and retention.is_at_limit():
+            self._stop_recording()
+        if not (self.is_recording or self._earlier_bytes):
+            self.discard()
 
     def _read(self, file: BinaryIO) -> None:
         for record in read_records(file):
@@ -154,7 +191,9 @@ def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
 
 def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
     script = next((argument for argument in arguments if not argument.startswith("-")), "")
-    folder = open_state_directory("runs") / _name([directory, os.path.normpath(os.path.join(directory, script))])
+    folder = retention.open_state_directory(retention.JOURNALS) / _name(
+        [directory, os.path.normpath(os.path.join(directory, script))]
+    )
     folder.mkdir(exist_ok=True)
     os.utime(folder)  # another run may be deleting old folders
     return folder
@@ -163,47 +202,36 @@ def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
 def _list_ended(folder: Path, command: str) -> list[Path]:
     """Return the journals that can be resumed: those of one command first, and then the latest."""
     journals = _list_unlocked(folder.glob(f"*{_SUFFIX}"))
-    paths = [path for path, status in journals if status.st_size and not _has_expired(status)]
+    paths = [path for path in journals if retention.measure_tree(path) and not retention.has_expired(path)]
     return sorted(paths, key=lambda path: not path.name.startswith(command))
 
 
-def _list_unlocked(paths: Iterable[Path]) -> list[tuple[Path, os.stat_result]]:
+def _list_unlocked(paths: Iterable[Path]) -> list[Path]:
     """Return the journals that no other program is writing, the latest first."""
     journals = []
     for path in paths:
         with contextlib.suppress(OSError), path.open("rb") as file:
             os.lockf(file.fileno(), os.F_TEST, 0)  # taking a lock could make a starting run lose its journal
-            journals.append((path, path.stat()))
-    return sorted(journals, key=lambda journal: journal[1].st_mtime_ns, reverse=True)
-
-
-def _has_expired(status: os.stat_result) -> bool:
-    return time.time() - status.st_mtime > KEPT_S
+            journals.append(path)
+    return retention.sort_latest_first(journals)
 
 
 def _delete_old(directory: Path, *, own: Path) -> None:
-    """Delete the journals that have expired, and the oldest of those beyond ``MAX_OLD_BYTES``."""
+    """Delete the journals that have expired, and the oldest of finished runs while room is short."""
     others = (path for path in directory.glob(f"*/*{_SUFFIX}") if path != own)  # closing it would release its lock
-    commands = set()
-    old_bytes = 0
-    for path, status in _list_unlocked(others):
-        command = (path.parent, path.name.partition("-")[0])
-        if _has_expired(status):
+    excess_bytes = retention.count_excess_bytes()
+    for path in reversed(_list_unlocked(others)):
+        if retention.has_expired(path) or (excess_bytes > 0 and not path.with_suffix(UNFINISHED).exists()):
+            excess_bytes -= retention.measure_tree(path)
             _delete(path)
-        elif command in commands:
-            old_bytes += status.st_size
-            if old_bytes > MAX_OLD_BYTES:
-                _delete(path)
-        elif status.st_size:
-            commands.add(command)
     for folder in directory.iterdir():
         with contextlib.suppress(OSError):  # it still has journals
-            if _has_expired(folder.stat()):
+            if retention.has_expired(folder):
                 folder.rmdir()
 
 
 def _choose_previous(ended: Iterable[Path], command: str) -> Path | None:
-    return next((one for one in ended if one.name.startswith(command) or one.with_suffix(_UNFINISHED).exists()), None)
+    return next((one for one in ended if one.name.startswith(command) or one.with_suffix(UNFINISHED).exists()), None)
 
 
 def _has_misplaced_option(ended: Iterable[Path], directory: str, arguments: Sequence[str]) -> bool:
@@ -215,7 +243,7 @@ def _has_misplaced_option(ended: Iterable[Path], directory: str, arguments: Sequ
 def _delete(path: Path) -> None:
     with contextlib.suppress(OSError):
         path.unlink()
-        path.with_suffix(_UNFINISHED).unlink()
+        path.with_suffix(UNFINISHED).unlink()
 
 
 def _name_command(directory: str, arguments: Sequence[str]) -> str:

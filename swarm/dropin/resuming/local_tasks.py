@@ -33,6 +33,7 @@ from swarm.dropin.resuming.records import (
     is_call,
     observe,
 )
+from swarm.formatting.terminal import escape_line
 
 __all__: list[str] = []
 
@@ -79,6 +80,8 @@ class LocalTasks:
         self.outputs: Final[dict[bytes, _Output]] = {}
         self.appended: Final[dict[TaskKey, bytes]] = {}
         self.touched: Final[set[bytes]] = set()
+        #: The first ``Witnessed.tails`` of each job. Any of its tasks may have appended to these files.
+        self._tails: Final[dict[str, dict[bytes, tuple[int, bytes]]]] = collections.defaultdict(dict)
         self._ended_ns: Final = ended_ns
         self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
@@ -119,14 +122,13 @@ class LocalTasks:
             return True
         return self._is_intact(path, run)
 
-    def has_kept_start(self, path: bytes) -> bool:
-        """Return whether a file to which calls append still has what the earlier runs have left."""
-        if (start := self.outputs[path].start) is None:
-            return False
-        size_bytes, digest = start
-        with contextlib.suppress(OSError):
-            return digest_tail(os.fsdecode(path), size_bytes) == digest
-        return False
+    def list_kept_appends(self, task: TaskKey, started_ns: int) -> list[bytes]:
+        """Return the files to which a task may have appended, unless this run has started them afresh."""
+        paths = [path for path, tail in self._tails[task[0]].items() if _has_tail(path, tail)]
+        path = self.appended.get(task)
+        if path and (0 < identify(path, math.inf).changed_ns < started_ns or _has_tail(path, self.outputs[path].start)):
+            paths.append(path)
+        return paths
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
@@ -138,6 +140,8 @@ class LocalTasks:
         """Return the reason why a task's record is not complete."""
         if task in self._tasks and self._tasks[task][0].is_abandoned:
             return "recording them would have slowed the run down; use --resume from the first run"
+        if task in self._tasks and (objection := self._tasks[task][0].objection):
+            return escape_line(objection)
         return "their output was not recorded"
 
     def begin_submission(self, *, starts_map: bool) -> None:
@@ -165,9 +169,15 @@ class LocalTasks:
         return name or self._verdicts[task]
 
     def print_output(self, task: TaskKey, index: int) -> None:
-        for stream, data in (self._tasks[task][0].output or {}).get(index, ()):
+        for name, data in (self._tasks[task][0].output or {}).get(index, ()):
+            stream = getattr(sys, name.removesuffix(".buffer"))
             with contextlib.suppress(OSError, ValueError):  # the stream is closed
-                getattr(sys, stream).write(data.decode(errors="surrogatepass"))
+                if name.endswith(".buffer") and hasattr(stream, "buffer"):
+                    stream.flush()
+                    stream.buffer.write(data)
+                    stream.flush()
+                else:
+                    stream.write(data.decode(errors="surrogatepass"))
 
     def _add_opened(self, record: Opened, run: int) -> None:
         output = self.outputs.setdefault(record.path, _Output())
@@ -182,6 +192,9 @@ class LocalTasks:
         read = self._read[record.task[0]]
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
+        for path, tail in record.tails.items():
+            if tail[0]:
+                self._tails[record.task[0]].setdefault(path, tail)
         for path, identity in record.written.items():
             output = self.outputs.setdefault(path, _Output())
             output.writers.discard(record.task)
@@ -207,12 +220,17 @@ class LocalTasks:
             if not self._holds(observation, run) and not is_ignored(observation.name):
                 return observation.name
             self._checked[job] += 1
-        changed = (path for path in record.written if not (self._is_intact(path, run) or self._has_grown(path, run)))
-        return next((path for path in changed if not is_ignored(path)), None)
+        return next((path for path in record.written if not self._has_effect(record, path, run, is_ignored)), None)
+
+    def _has_effect(self, record: Witnessed, path: bytes, run: int, is_ignored: Callable[[bytes], bool]) -> bool:
+        """Return whether a file still has what a task has written to it."""
+        if path in record.tails:
+            return _has_tail(path, record.tails[path])
+        return self._is_intact(path, run) or self._has_grown(path, run) or is_ignored(path)
 
     def _has_grown(self, path: bytes, run: int) -> bool:
         """Return whether this run has only appended to an output."""
-        return self.outputs[path].run <= run and self.has_kept_start(path)
+        return self.outputs[path].run <= run and _has_tail(path, self.outputs[path].start)
 
     def _holds(self, observation: Observation, run: int) -> bool:
         kind, name, identity = observation.kind, observation.name, observation.identity
@@ -238,3 +256,10 @@ class LocalTasks:
         if output.writers and 0 < present.changed_ns < self._ended_ns:
             return present.size_bytes >= output.identity.size_bytes
         return present.matches(output.identity)
+
+
+def _has_tail(path: bytes, tail: tuple[int, bytes] | None) -> bool:
+    """Return whether a file has at most grown, given an earlier size and the digest of its end then."""
+    with contextlib.suppress(OSError):
+        return tail is not None and digest_tail(os.fsdecode(path), tail[0]) == tail[1]
+    return False

@@ -188,12 +188,16 @@ class Witnessed(_Record, frozen=True):
     #: These count for the later tasks of its job too.
     read: list[Observation]
     written: dict[bytes, Identity]
-    #: The name of a stream and some text, by the index of the call. None if there was too much.
+    #: The name of a stream or of its ``.buffer``, and some data, by the index of the call. None if that is incomplete.
     output: dict[int, list[tuple[str, bytes]]] | None
     #: Its process had stopped recording, because that took too long. It has no output either.
     is_abandoned: bool = False
     #: The further observations that count for single calls, by their indexes.
     own: dict[int, list[Observation]] = {}
+    #: The written files that its process kept open for appending: the size of each, and the digest of its end.
+    tails: dict[bytes, tuple[int, bytes]] = {}
+    #: The reason why its calls must run again, for a notice. It then has no output.
+    objection: str | None = None
 
 
 class Returned(_Record, frozen=True):
@@ -226,8 +230,8 @@ Record = (
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 
-def append_record(descriptor: int, *records: Record | Begun) -> None:
-    """Append records in one write, because several processes share the file."""
+def append_record(descriptor: int, *records: Record | Begun) -> int:
+    """Append records in one write, because several processes share the file, and return their size."""
     pieces: list[bytes] = []
     for record in records:
         encoded = msgspec.msgpack.encode(record)
@@ -235,6 +239,7 @@ def append_record(descriptor: int, *records: Record | Begun) -> None:
     data = b"".join(pieces)
     if os.write(descriptor, data) < len(data):
         raise OSError("the disk is full")
+    return len(data)
 
 
 def read_records(file: BinaryIO) -> Iterator[Record]:

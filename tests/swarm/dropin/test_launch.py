@@ -145,6 +145,20 @@ def test_the_choice_of_local_calls_reaches_the_pools(run, options, variable, exp
     assert run(PRINT_CHOICE, *options, SWARM_WITH_LOCAL=variable) == expected
 
 
+def test_a_program_runs_plainly_if_the_cache_cannot_be_written(run, tmp_path):
+    source = "import multiprocessing, sys; sys.exit(sum(multiprocessing.Pool(1).map(abs, [-3, 4])))"
+    home = f"{tmp_path}/main.py"  # permissions would not stop root
+    assert run(source, exit_code=7, XDG_CACHE_HOME=home).count("The program runs as under python, because") == 1
+    for options in (["--no-local"], ["--label", "gpu"]):
+        assert "cannot use workers" in run(source, *options, exit_code=2, XDG_CACHE_HOME=home)
+
+
+def test_a_program_runs_plainly_if_the_cache_is_damaged(run, tmp_path):
+    run("")
+    next(tmp_path.glob(".cache/task-swarm/runtimes/*/swarm")).unlink()
+    assert run("raise SystemExit(7)", exit_code=7).count("The program runs as under python, because") == 1
+
+
 def test_conflicting_or_invalid_choices_are_refused(run):
     assert "only one of" in run("", "--local", "--with-local", exit_code=2)
     assert "SWARM_WITH_LOCAL must be" in run("", exit_code=2, SWARM_WITH_LOCAL="always")

@@ -24,7 +24,17 @@ def _start() -> Callable[[], None]:
     os.environ.update(launch["variables"])
     if launch["ignores_variables"]:
         _pass_on_flag("-E")
-    replacing = _load_drop_ins(imports, launch["runtime"])
+    try:
+        replacing = _load_drop_ins(imports, launch["runtime"])
+    except (ImportError, OSError) as exc:  # a cleaner may have deleted some files of the cache
+        if "SWARM_LAUNCH_CHILD" in os.environ or not launch["may_run_plainly"]:
+            raise
+        sys.stderr.write(
+            f"The program runs as under python, because its pools cannot be replaced:\n  {exc}\n"
+            f"To prepare them again, delete {launch['runtime']}\n"
+        )
+        flags = ["-E"] if launch["ignores_variables"] else []
+        os.execv(sys.executable, [sys.executable, *flags, *sys.orig_argv[1:]])  # noqa: S606 -- the user's own command
     replacing.replace_pools(launch, variables)
     return lambda: replacing.shorten_setup_errors(launch)
 

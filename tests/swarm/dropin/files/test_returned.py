@@ -23,13 +23,14 @@ from swarm.content.manifest import Relayed
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
-from swarm.dropin.files.writing import KEPT_S, Conflict, Transaction
+from swarm.dropin.files.writing import Conflict, Transaction
 from swarm.dropin.options import parse_options
 from swarm.dropin.receiving import returned_files
 from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import OWN_PREFIX, Sent
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import Status
+from swarm.process.retention import KEPT_S
 from tests.package_index import write_files
 
 

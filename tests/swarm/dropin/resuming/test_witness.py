@@ -245,7 +245,7 @@ def test_a_temporary_directory_is_not_an_input(record):
 def test_calls_do_not_notice_the_wrappers(record):
     record(
         "assert os.stat in os.supports_fd and os.open in os.supports_dir_fd",
-        "assert all(pickle.loads(pickle.dumps(one)) is one for one in (open, os.open, os.listdir, len))",
+        "assert all(pickle.loads(pickle.dumps(one)) is one for one in (open, os.open, os.listdir, os.write, len))",
         "import cloudpickle; assert pickle.loads(cloudpickle.dumps(os.fsencode)) is os.fsencode",
         "assert isinstance(open, type(len)) and repr(os.stat) == '<built-in function stat>'",
         "assert pickle.loads(pickle.dumps(open.__wrapped__)) is open",
@@ -267,6 +267,11 @@ def test_recording_stops_when_it_takes_too_long(record, tmp_path):
     assert [tasks.is_complete(("job", number)) for number in range(3)] == [True, False, False]
     assert "use --resume from the first run" in tasks.explain_gap(("job", 2))
     assert [one for one in records if isinstance(one, Opened)] == [Opened(("job", 2), bytes(tmp_path / "log"), True)]
+
+
+def test_waiting_does_not_use_up_the_time_for_recording(record):
+    before = "class Slow:\n    def __fspath__(self): time.sleep(0.15); return 'data'"
+    assert load(record("os.stat(Slow())", before=before, is_resumed=False)).is_complete(("job", 0))
 
 
 def test_a_resumed_run_records_everything(record):

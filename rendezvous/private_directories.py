@@ -1,0 +1,81 @@
+"""The data directories of private roots. Each has a lock file, and a list of the runs whose results it holds."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import os
+import shutil
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from swarm.process import retention
+from swarm.process.locks import try_lock
+
+__all__: list[str] = []
+
+_RUNS: Final = ".runs"
+#: An empty root takes a few megabytes, and it fails if its disk fills up.
+_MIN_FREE_BYTES: Final = 100_000_000
+
+
+@contextlib.contextmanager
+def reserve_directory(command: str) -> Iterator[Path | None]:
+    """Yield a directory that no running program has, or None if there is no room to keep one.
+
+    A command gets its last directory, which has its results.
+    """
+    parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
+    hint = parent / f"command-{hashlib.sha256(os.fsencode(command)).hexdigest()[:16]}"
+    preferred = [hint.read_text()] if retention.measure_tree(hint) else []
+    is_needed = any(_list_unfinished(parent / name) for name in preferred)
+    if not is_needed and (retention.is_at_limit() or shutil.disk_usage(parent).free < _MIN_FREE_BYTES):
+        yield None
+        return
+    prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
+    for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
+        with (parent / f"{name}.lock").open("w") as lock:
+            if try_lock(lock):
+                hint.write_text(name)
+                directory = parent / name
+                directory.with_suffix(_RUNS).write_text("".join(f"{run}\n" for run in _list_unfinished(directory)))
+                yield directory
+                return
+
+
+def note_journal(directory: Path, journal: Path) -> None:
+    """Keep a directory while a journal's run is unfinished."""
+    with contextlib.suppress(OSError), directory.with_suffix(_RUNS).open("a") as file:
+        print(journal.stem, file=file)
+
+
+def delete_unneeded() -> None:
+    """Delete the directories that have expired, and the oldest without an unfinished run while room is short."""
+    with contextlib.suppress(OSError):
+        parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
+        for path in reversed(retention.sort_latest_first(parent.glob("root-*.lock"))):
+            with path.open("a") as lock:
+                if not _is_needed(path) and try_lock(lock):
+                    shutil.rmtree(path.with_suffix(""), ignore_errors=True)
+        for hint in filter(retention.has_expired, parent.glob("command-*")):
+            hint.unlink()
+
+
+def _is_needed(lock: Path) -> bool:
+    if _list_unfinished(lock.with_suffix("")):
+        return True
+    return not retention.has_expired(lock) and retention.count_excess_bytes() <= 0
+
+
+def _list_unfinished(directory: Path) -> set[str]:
+    """Return the names of the unfinished runs that can still be resumed, and that may have results in a directory."""
+    if not directory.exists():
+        return set()
+    marks = retention.open_state_directory(retention.JOURNALS).glob(f"*/*{retention.UNFINISHED}")
+    runs = {mark.stem for mark in marks}
+    with contextlib.suppress(FileNotFoundError):  # 0.5.0 kept no list, so any run may need its directories
+        runs &= set(directory.with_suffix(_RUNS).read_text().split())
+    return runs

@@ -1,0 +1,143 @@
+"""The expiry of what programs leave on the disk, and the limit that all journals and private roots share."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import posix  # a recorder wraps the functions of os
+import stat
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final
+
+from swarm.errors import ConfigurationError
+from swarm.process.xdg import get_xdg_home
+
+__all__: list[str] = []
+
+KEPT_S: Final = 7 * 24 * 3600
+LIMIT_VARIABLE: Final = "SWARM_JOURNAL_MB"
+#: The sections of the state directory to which the limit applies.
+JOURNALS: Final = "runs"
+PRIVATE_ROOTS: Final = "private-roots"
+#: A file with this suffix is beside a journal from its run's first result until that ends without an exception.
+UNFINISHED: Final = ".unfinished"
+_DEFAULT_LIMIT_BYTES: Final = 10_000_000_000
+_MAX_DISK_SHARE: Final = 0.1
+#: Finished runs make way for new ones while more than this share of the limit is in use.
+_MAX_FINISHED_SHARE: Final = 0.5
+#: A journal is compared with the limit whenever it has grown by this much.
+_STEP_BYTES: Final = 32_000
+#: A measurement stays valid for this multiple of the time that it took.
+_VALIDITY: Final = 200
+
+#: The size of everything but one journal. Forks inherit it, so that a new process need not measure.
+_others: Final = SimpleNamespace(journal=None, size_bytes=0, valid_until=0.0)
+
+
+def open_state_directory(section: str) -> Path:
+    """Return a private directory, which is created if necessary."""
+    directory = _locate_state() / section
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return directory
+
+
+def has_expired(path: Path, kept_s: float = KEPT_S) -> bool:
+    return time.time() - _read_time(path) > kept_s
+
+
+def sort_latest_first(paths: Iterable[Path]) -> list[Path]:
+    return sorted(paths, key=_read_time, reverse=True)
+
+
+def measure_tree(path: str | Path) -> int:
+    """Return the size of a file, or of all files below a directory."""
+    try:
+        status = posix.stat(path, follow_symlinks=False)
+        if stat.S_ISDIR(status.st_mode):
+            return sum(measure_tree(f"{path}/{name}") for name in posix.listdir(path))
+    except OSError:  # another program has removed it
+        return 0
+    return status.st_size
+
+
+def read_chosen_limit() -> int | None:
+    """Return the limit in bytes that the user has set, if any. Zero turns recording off."""
+    text = os.environ.get(LIMIT_VARIABLE, "").strip()
+    if not text:
+        return None
+    if not text.isdecimal():
+        raise ConfigurationError(
+            f"{LIMIT_VARIABLE} must be a whole number of megabytes, not {text!r}", hint="0 turns recording off"
+        )
+    return int(text) * 1_000_000
+
+
+def is_recording_off() -> bool:
+    return read_chosen_limit() == 0
+
+
+def is_at_limit() -> bool:
+    used_bytes = _measure_used()
+    return used_bytes >= _compute_limit(used_bytes)
+
+
+def count_excess_bytes() -> int:
+    """Return how much of the finished runs should be deleted, if that is positive."""
+    if is_recording_off():
+        return 0  # this run needs no room
+    used_bytes = _measure_used()
+    return used_bytes - int(_compute_limit(used_bytes) * _MAX_FINISHED_SHARE)
+
+
+class Allowance:
+    """One writer's check of a journal against the limit."""
+
+    def __init__(self, journal: str) -> None:
+        self._journal: Final = journal
+        self._checked_bytes = 0
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether the journal may grow by some bytes."""
+        own_bytes = measure_tree(self._journal)
+        if own_bytes + size_bytes < self._checked_bytes + _STEP_BYTES:
+            return True
+        used_bytes = own_bytes + self._measure_others()
+        if used_bytes + size_bytes > _compute_limit(used_bytes):
+            return False
+        self._checked_bytes = own_bytes
+        return True
+
+    def _measure_others(self) -> int:
+        started_at = time.monotonic()
+        if _others.journal != self._journal or started_at > _others.valid_until:
+            _others.journal = self._journal
+            _others.size_bytes = max(0, _measure_used() - measure_tree(self._journal))
+            _others.valid_until = started_at + (time.monotonic() - started_at) * _VALIDITY
+        return int(_others.size_bytes)
+
+
+def _compute_limit(used_bytes: int) -> int:
+    if (chosen := read_chosen_limit()) is not None:
+        return chosen
+    with contextlib.suppress(OSError):
+        disk = os.statvfs(_locate_state())
+        return min(_DEFAULT_LIMIT_BYTES, int((disk.f_bavail * disk.f_frsize + used_bytes) * _MAX_DISK_SHARE))
+    return _DEFAULT_LIMIT_BYTES
+
+
+def _measure_used() -> int:
+    return sum(measure_tree(_locate_state() / section) for section in (JOURNALS, PRIVATE_ROOTS))
+
+
+def _locate_state() -> Path:
+    return get_xdg_home("state") / "task-swarm"
+
+
+def _read_time(path: Path) -> float:
+    try:
+        return path.lstat().st_mtime
+    except OSError:  # another program has removed it
+        return 0.0

@@ -1,0 +1,49 @@
+"""Private roots share the limit of the journals, and keep the results of unfinished runs."""
+
+import os
+
+import pytest
+
+from rendezvous.private_directories import delete_unneeded, note_journal, reserve_directory
+from swarm.dropin.resuming.journal import Journal
+
+
+@pytest.fixture
+def journal(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("SWARM_JOURNAL_MB", "1")
+    return Journal("/project", ["main.py"], is_resumed=False)
+
+
+def fill_root(journal, size_bytes):
+    with reserve_directory("main.py") as directory:
+        directory.mkdir()
+        (directory / "results").write_bytes(bytes(size_bytes))
+        note_journal(directory, journal.path)
+        delete_unneeded()
+        assert directory.exists()
+    return directory
+
+
+@pytest.mark.parametrize("has_list", [True, False])
+def test_a_root_beyond_the_limit_stays_until_its_run_has_finished(journal, has_list):
+    directory = fill_root(journal, 2_000_000)
+    if not has_list:
+        directory.with_suffix(".runs").unlink()
+    journal.mark(is_finished=False)
+    with reserve_directory("other.py") as other, reserve_directory("main.py") as same:
+        assert (other, same) == (None, directory)
+    delete_unneeded()
+    assert directory.exists()
+    journal.mark(is_finished=True)
+    delete_unneeded()
+    assert not directory.exists()
+
+
+def test_a_small_root_stays_until_it_expires(journal):
+    directory = fill_root(journal, 1000)
+    delete_unneeded()
+    assert directory.exists()
+    os.utime(directory.with_suffix(".lock"), (0, 0))
+    delete_unneeded()
+    assert not directory.exists()
