@@ -29,7 +29,7 @@ class Placement(enum.Enum):
     BOTH = enum.auto()
     #: Workers run the calls, and the own lane runs those that they cannot serve.
     WORKERS = enum.auto()
-    #: Only a pool that shares objects between its processes uses the own lane.
+    #: The own lane runs only pools whose processes share objects, and chunks that workers cannot finish.
     WORKERS_ONLY = enum.auto()
     #: The same, with the local swarm as the workers.
     LOCAL_SWARM = enum.auto()
