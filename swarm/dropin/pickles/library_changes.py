@@ -27,6 +27,8 @@ __all__: list[str] = []
 
 _IMPORT_TIMEOUT_S: Final = 120
 _TEXT_OPERATIONS: Final = frozenset({"BINUNICODE", "BINBYTES", "SHORT_BINBYTES"})
+#: A text in a library's source: a string, an attribute or a keyword.
+_SOURCE_FORMS: Final = (b"'%b'", b"self.%b =", b" %b=")
 #: Such as the name of a font.
 _WORDS: Final = re.compile(r"[A-Za-z ,-]+")
 
@@ -77,7 +79,7 @@ class Change(NamedTuple):
             return False
         source = _read_package(self.variable)
         encoded = [text.encode(errors="replace") for text in texts if text]
-        return not all(b"'%b'" % text in source or b"self.%b =" % text in source for text in encoded)
+        return not all(any(form % text in source for form in _SOURCE_FORMS) for text in encoded)
 
     def _is_harmless(self, text: str) -> bool:
         if len(text) < MIN_SECRET_CHARS:
