@@ -9,7 +9,7 @@ from typing import Final
 from swarm.dropin import reasons
 from swarm.dropin.calls import Call
 from swarm.dropin.counts import POOLS
-from swarm.dropin.notices import LOCAL_HINT, NOTICES, add_caveat
+from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
@@ -37,6 +37,8 @@ class Router:
         self.is_ordered: Final = is_ordered
         self.stopped: Final[set[str]] = set()
         self._spoiled: Final[set[str]] = set()
+        #: The warnings that wait for ``release_caveats``, or None once that has been called.
+        self._caveats: dict[str, None] | None = {}
         self._lock: Final = threading.RLock()
         self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
 
@@ -59,7 +61,24 @@ class Router:
         """Stop the sending of globals with which workers could give other results. If calls cannot move, only warn."""
         if self.placement.falls_back:
             raise NeedsThisMachine(obstacle)
-        add_caveat(f"the pool uses {obstacle.cause}.")
+        self.add_caveat(f"the pool uses {obstacle.cause}.")
+
+    def add_caveat(self, difference: str, remedy: str = "") -> None:
+        """Warn of a difference that matters only if a worker's result counts. All calls may yet run here."""
+        message = f"Results may differ: {difference}\n{remedy}".rstrip()
+        with self._lock:
+            if self._caveats is not None:
+                self._caveats[message] = None
+                return
+        NOTICES.add(message)
+
+    def release_caveats(self) -> None:
+        """Log the caveats, and any later ones at once."""
+        with self._lock:
+            messages = self._caveats or {}
+            self._caveats = None
+        for message in messages:
+            NOTICES.add(message)
 
     def keep_pool(self, subject: str, error: BaseException) -> None:
         """Say why no later call can be sent, or raise the error if such calls may not run here."""

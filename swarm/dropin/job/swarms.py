@@ -35,7 +35,7 @@ from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
 from swarm.dropin.job.reuse import Succession, hold_succession
 from swarm.dropin.job.stragglers import Stragglers
-from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT, add_caveat
+from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
@@ -116,6 +116,7 @@ class OtherMachines(SharedSwarm):
         super().__init__(pool.processes, options.client, environment)
         count = pool.processes.max_workers
         self.is_sharing = pool.placement is Placement.BOTH
+        self._router: Final = pool.router
         self.are_isolated = False
         self.gaps: Gaps | None = None
         if pool.placement.falls_back:
@@ -215,7 +216,7 @@ class OtherMachines(SharedSwarm):
             layer.imported,
         )
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
-            add_caveat(f"open() uses {encoding} in this program, but UTF-8 on workers.", _ENCODING_HINT)
+            self._router.add_caveat(f"open() uses {encoding} in this program, but UTF-8 on workers.", _ENCODING_HINT)
 
     def wait_for_processes(self, run: Run) -> int:
         """Return the number of calls that can run at once.

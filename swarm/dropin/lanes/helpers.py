@@ -342,12 +342,11 @@ class HelperLane(Lane):
             offer.finish(Outcome(staying=range(len(group.calls))))
 
     def _claim(self, call: Call, read: Reader) -> tuple[bool, Any]:
-        assert self._sender is not None  # noqa: S101 -- the call has been sent
         call.receiver.start()
         if not call.is_wanted:  # the scheduler then cancels it
             raise NeedsThisMachine
         outcome = read()
-        self._sender.caveats.release()
+        self._pool.router.release_caveats()
         return outcome
 
     def _stop(self, error: BaseException) -> None:

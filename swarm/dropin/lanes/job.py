@@ -24,7 +24,7 @@ from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.job.tasks import draft_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
-from swarm.dropin.notices import NOTICES, add_caveat, warn_of_divided_chunk
+from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.receiving.returned_files import Author
@@ -415,7 +415,7 @@ class JobLane(Lane):
                 return False  # to confirm the exception, the own lane needs the earlier calls too
             count = shared.size - start  # the exception ends the chunk
         if outcomes.is_unchanged is None and outcomes.has_objects:
-            add_caveat(
+            self._router.add_caveat(
                 f"if {group.name}() returns an object that its chunk shares, an older worker omits later changes.",
                 "Ask the worker's owner to upgrade task-swarm.",
             )

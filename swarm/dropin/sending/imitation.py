@@ -21,7 +21,6 @@ from swarm.dropin.guest.layers import import_submodule, set_global
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.keys.inheritance import list_seeded
 from swarm.dropin.names import name_function, unwrap_partial
-from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import list_module_uses
@@ -59,7 +58,7 @@ class Imitation:
         self._initializer: Final = initializer
         name = f"{getattr(initializer, '__module__', '')}.{getattr(initializer, '__qualname__', '')}"
         self._refuse: Final = pool.router.refuse
-        self._libraries: Final = Libraries(program, swarm, name, self._refuse)
+        self._libraries: Final = Libraries(program, swarm, name, pool.router)
         self._definitions: Final = Definitions(state, self._refuse)
         #: The effects of the functions that have been called, in order, each with its name.
         self._effects: Final[dict[object, tuple[str, Effects]]] = {}
@@ -97,7 +96,9 @@ class Imitation:
         if "current_process" in self._state.names and self._pool.processes.is_dill:
             self._refuse(reasons.PROCESS_NAME)
         if "_identity" in self._state.names and "current_process" in self._state.names:
-            add_caveat("the numbers in current_process()._identity are random on workers, and do not start at 1.")
+            self._pool.router.add_caveat(
+                "the numbers in current_process()._identity are random on workers, and do not start at 1."
+            )
 
     def take_layers(self) -> Iterator[Layer]:
         """Yield the layers that must follow the globals. The bundle must have the modules of those.
@@ -154,7 +155,7 @@ class Imitation:
             else:
                 self._check_reads(name, effects, earlier)
                 for module in unseeded:
-                    add_caveat(
+                    self._pool.router.add_caveat(
                         f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed."
                     )
             self._check_views(effects)
@@ -196,7 +197,7 @@ class Imitation:
             if names := other.assigned & effects.read - effects.assigned:
                 is_late = self._pool.placement is Placement.BOTH
                 if key in sent or not is_late:  # workers have run the assigner
-                    add_caveat(
+                    self._pool.router.add_caveat(
                         f"{name}() reads {min(names)}, which only the processes that have run {assigner}() have set.",
                         "Set it in the pool's initializer.",
                     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from swarm.code.usage import find_distribution, list_referenced, list_required
@@ -12,7 +12,6 @@ from swarm.dropin import reasons
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
 from swarm.dropin.forks import ForkFailed
 from swarm.dropin.job.swarms import OtherMachines
-from swarm.dropin.notices import add_caveat
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
@@ -21,6 +20,7 @@ from swarm.dropin.pickles.library_watch import select_settings
 from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.reasons import Obstacle
+from swarm.dropin.routing import Router
 from swarm.functions.distributions import Distribution
 
 __all__: list[str] = []
@@ -31,16 +31,14 @@ class Libraries:
 
     Args:
         initializer: The qualified name of the pool's initializer. Workers repeat what it does.
-        refuse: Gets the description of a change that cannot be sent.
+        router: Gets the changes that cannot be sent.
     """
 
-    def __init__(
-        self, program: Globals, swarm: OtherMachines, initializer: str, refuse: Callable[[Obstacle], None]
-    ) -> None:
+    def __init__(self, program: Globals, swarm: OtherMachines, initializer: str, router: Router) -> None:
         self._program: Final = program
         self._swarm: Final = swarm
         self._initializer: Final = initializer
-        self._refuse: Final = refuse
+        self._router: Final = router
         self._compared: Final[set[Variable]] = set()
         #: The keys of the changes that have been found, by the name of their variable.
         self._changed: Final[dict[str, set[object]]] = {}
@@ -70,7 +68,7 @@ class Libraries:
             if obstacle is None:
                 yield change
             elif change.variable.is_named or str(change.variable) not in explained:
-                self._refuse(obstacle)
+                self._router.refuse(obstacle)
 
     def _is_explained(self, site: Site) -> bool:
         """Return whether workers repeat a site, or the pool's own processes certainly skip it."""
@@ -96,7 +94,7 @@ class Libraries:
             changes = find_changes(variables, self._program.run_as_inherited) if variables else []
         except (ComparisonFailed, ForkFailed):
             self._changed.update((str(one), set()) for one in variables)
-            self._refuse(reasons.UNCOMPARED_SETTING.about(variables[0]))
+            self._router.refuse(reasons.UNCOMPARED_SETTING.about(variables[0]))
             return
         for change in changes:
             found = self._changed.setdefault(str(change.variable), set())
@@ -127,9 +125,11 @@ class Libraries:
         is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
         is_missing = has_run and not is_seen
         if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
-            self._refuse(reasons.REGISTRATION.about(site.target))
+            self._router.refuse(reasons.REGISTRATION.about(site.target))
         elif site.is_setter and is_missing:
-            add_caveat(f"workers lack the effect of {site.target}().", "Call it in the pool's initializer.")
+            self._router.add_caveat(
+                f"workers lack the effect of {site.target}().", "Call it in the pool's initializer."
+            )
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:

@@ -25,7 +25,6 @@ from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorker
 from swarm.dropin.keys.fingerprints import Basis, list_dependencies
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.names import name_program
-from swarm.dropin.notices import Caveats, add_caveat
 from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
@@ -60,12 +59,10 @@ class Sender:
 
     Attributes:
         is_refused: The root does not let this user run calls on its workers.
-        caveats: If the own lane has the calls too, they must be released once a worker's result counts.
     """
 
     def __init__(self, pool: PoolSettings, program: Globals) -> None:
         self.is_refused = False
-        self.caveats: Final = Caveats()
         self.swarm: Final = _choose_swarm(pool)(pool, program.environment)
         self._pool: Final = pool
         #: The own lane has had the calls for a while, and has given them their keys.
@@ -145,10 +142,9 @@ class Sender:
             self._shipments.clear()
             measure = self.program.state.measure()
             self._state.follow()
-            with self.caveats.hold():
-                self._send_state(name)  # the bundle's notices cover the shared files that it has
+            self._send_state(name)  # the bundle's notices cover the shared files that it has
             if not self._is_late:
-                self.caveats.release()
+                self._pool.router.release_caveats()  # otherwise, they wait until a worker's result counts
             self._fingerprint = self._define(name)
             self._measure = measure
         try:
@@ -301,7 +297,9 @@ class Sender:
             values = (*self._state.values.values(), *list(self.program.state.called.values()))
             functions = {function for value in values for function in list_functions(value)}
             if relies_on_process_id(one for one in functions if is_own(one.__globals__.get("__name__", ""))):
-                add_caveat("os.getpid() is the same in every sandbox.", "Do not use it as a seed or a name.")
+                self._pool.router.add_caveat(
+                    "os.getpid() is the same in every sandbox.", "Do not use it as a seed or a name."
+                )
 
     def _upload_layers(self) -> None:
         """Upload the unsent layers as one part, or separately if joining them would copy a large one."""

@@ -12,7 +12,7 @@ import pytest
 
 from swarm.api.results import Result
 from swarm.dropin.checking.process_ids import relies_on_process_id
-from swarm.dropin.notices import NOTICES, Caveats, add_caveat
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.receiving.gaps import Gaps
 from swarm.dropin.routing import Router
@@ -65,12 +65,11 @@ def test_a_caveat_waits_until_it_is_released(monkeypatch):
     logged = []
     monkeypatch.setattr("swarm.pool.notices.POOL_LOG.warning", lambda _, message: logged.append(message))
     caveat, other = os.urandom(8).hex(), os.urandom(8).hex()
-    caveats = Caveats()
-    with caveats.hold():
-        add_caveat(caveat)
-        NOTICES.add(other)
+    router = Router(Placement.BOTH)
+    router.add_caveat(caveat)
+    NOTICES.add(other)
     assert logged == [other]
-    caveats.release()
+    router.release_caveats()
     assert logged == [other, f"Results may differ: {caveat}"]
 
 
