@@ -153,7 +153,7 @@ MOVED: Final = {
     "swarm.dropin.lanes.shared_files": "swarm.dropin.sending.shared_files",
     "swarm.dropin.lanes.shipment": "swarm.dropin.job.shipment",
     "swarm.dropin.lanes.stragglers": "swarm.dropin.job.stragglers",
-    "swarm.dropin.lanes.tasks": "swarm.dropin.job.tasks",
+    "swarm.dropin.lanes.tasks": "swarm.dropin.job.shipment",
     "swarm.dropin.pickles.keeper": "swarm.dropin.forks",
     "swarm.dropin.launcher.budget": "swarm.dropin.launcher.broker",
     "swarm.dropin.library_options": "swarm.dropin.encoding.library_options",

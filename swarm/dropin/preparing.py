@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
-from swarm.dropin.keys.fingerprints import Basis, list_dependencies
+from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.keys.inheritance import Inheritance
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.names import name_function
@@ -288,7 +288,10 @@ class Preparer:
             self._own.list_layers(program)  # a name that was bound after the fork is sent as it is now
             self._measure = state.measure()
         variables = list_variables(options.variables, program.environment)
-        basis = Basis(
+        dependencies = list_dependencies(
+            state,
+            self._pool,
+            program.settings,
             choice=("the own lane", options.trusts_results, options.job.trusted_only),
             variables={
                 name: value
@@ -297,7 +300,6 @@ class Preparer:
             },
             is_fork=self._pool.processes.is_fork,
         )
-        dependencies = list_dependencies(state, self._pool, program.settings, basis)
         self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
         self._contexts.clear()
 

@@ -1,13 +1,21 @@
-"""What has been sent for a function's calls."""
+"""What has been sent for a function's calls, and the task for a group of them."""
 
 from __future__ import annotations
 
+import pickle
+from collections.abc import Sequence
+
 import attrs
 
+from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
+from swarm.content.dropin_format import add_format
+from swarm.dropin.calls import Call, index_parts
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.receiving.routes import PickledRoute
+from swarm.dropin.resuming.records import TaskKey
 from swarm.functions.definitions import Definition
+from swarm.pool.calls import Draft
 
 __all__: list[str] = []
 
@@ -31,3 +39,44 @@ class Shipment:
     max_calls_per_child: int | None
     fingerprint: bytes
     witness: tuple[bytes, int, bool] | None
+
+
+def draft_group(
+    function: Part,
+    shipment: Shipment,
+    calls: Sequence[Call],
+    limit_s: float | None,
+    task: TaskKey = ("", 0),
+    **options: object,
+) -> Draft:
+    """Return the task for some calls. Without any, it calls the function once, without arguments."""
+    parts, rows = index_parts(function, calls)
+    route = shipment.route.refresh()
+    data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
+    if calls and (shared := calls[0].shared):
+        # A worker of 0.5.0 ignores this. It cannot check the objects, so it must not stop early.
+        needs_verdict = limit_s is not None or calls[-1].offset + 1 < shared.size
+        data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
+        limit_s = None
+    sources = [part.source for part in parts]
+    layers = tuple(layer.source for layer in shipment.layers)
+    args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
+    if shipment.updates:
+        options["updates"] = shipment.updates
+    if shipment.witness is not None:
+        options["witnessed"] = (*shipment.witness, *task)
+    return Draft(
+        definition=shipment.definition,
+        route=route,
+        arguments=route.encode_arguments(args, options),
+        initializer=None if shipment.initializer is None else draft_group(*shipment.initializer, [], None),
+        max_calls_per_child=shipment.max_calls_per_child,
+        summary=_summarize(calls) if calls else None,
+    )
+
+
+def _summarize(calls: Sequence[Call]) -> str:
+    first = calls[0].summary
+    if first is None:
+        first = summarize_arguments(*pickle.loads(calls[0].data))  # noqa: S301 -- this process made it
+    return f"{first} and {len(calls) - 1:,} more" if len(calls) > 1 else first

@@ -8,7 +8,7 @@ import pickle
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from swarm.content.locations import Location
 from swarm.dropin.pickles.state import State
@@ -34,43 +34,46 @@ _SETTINGS: Final = {
 }
 
 
-class Basis(NamedTuple):
-    """What results depend on because of the lane where calls start.
+def list_dependencies(
+    state: State,
+    pool: PoolSettings,
+    settings: Mapping[str, Any],
+    *,
+    choice: tuple[object, ...],
+    variables: Mapping[str, str],
+    is_fork: bool,
+    code: Iterable[Path] = (),
+) -> dict[str, bytes]:
+    """Return the digests for some calls, by description.
 
-    Attributes:
-        choice: Describes that lane, and the options that select its workers.
+    Args:
+        state: It has pickled the calls.
+        pool: Their pool.
+        settings: Those of the program's process.
+        choice: Describes the lane where the calls start, and the options that select its workers.
         variables: The environment variables that count.
         is_fork: The processes are forks of the program.
         code: The files that calls could import, beside those that they name.
     """
-
-    choice: tuple[object, ...]
-    variables: Mapping[str, str]
-    is_fork: bool
-    code: Iterable[Path] = ()
-
-
-def list_dependencies(state: State, pool: PoolSettings, settings: Mapping[str, Any], basis: Basis) -> dict[str, bytes]:
-    """Return the digests for the calls that a state has pickled so far, by description."""
     values: dict[str, object] = {
         "Python": sys.version,
         "the hash seed": pool.recorder.runs.hash_seed,
         "the working directory": pool.layout.directory,
         "the list of shared paths": pool.layout.shared,
-        "the choice of workers": basis.choice,
+        "the choice of workers": choice,
     }
     values |= {description: settings[name] for name, description in _SETTINGS.items()}
     if "optimize" in settings:
         values["the option -O"] = settings["optimize"]
-    values |= {f"the variable {name}": value for name, value in basis.variables.items()}
+    values |= {f"the variable {name}": value for name, value in variables.items()}
     if not ARGUMENT_READERS.isdisjoint(state.names):
         values["the command line"] = sys.argv
-    if basis.is_fork:
+    if is_fork:
         values["the seed of NumPy"] = read_seeded_state()
     modules = frozenset(state.modules)
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())
-    files = set(basis.code)
+    files = set(code)
     for module in list_imported(modules):
         if module.distribution is None:
             files.add(module.file)

@@ -103,9 +103,9 @@ class Lane(abc.ABC):
         """The groups that have finished, but whose outcomes wait for a comparison with the own lane."""
         return ()
 
-    def accepts(self, call: Call) -> bool:
+    def accepts(self, _call: Call, /) -> bool:
         """Return whether a call may run here. The own lane accepts all."""
-        return not call.is_staying
+        return True
 
     @abc.abstractmethod
     def run(self, group: Group, finish: Finish) -> None:

@@ -20,9 +20,8 @@ from swarm.dropin import reasons
 from swarm.dropin.calls import Call, SharedChunk
 from swarm.dropin.counts import WORK, count_progress
 from swarm.dropin.job.overdue import OverdueGroups, list_separators
-from swarm.dropin.job.shipment import Shipment
+from swarm.dropin.job.shipment import Shipment, draft_group
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
-from swarm.dropin.job.tasks import draft_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pool import PoolSettings

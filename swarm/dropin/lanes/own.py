@@ -101,9 +101,6 @@ class OwnLane(ProcessLane):
         reducers = None if reductions is None else dict.fromkeys(reductions.kinds, reductions.repeat)
         return pickle_as_standard(chunk, self._arguments.dill_pickler, reducers)
 
-    def accepts(self, _call: Call) -> bool:
-        return True
-
     def run(self, group: Group, finish: Finish) -> None:
         first = group.calls[0]
         program = first.context.globals

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from cachetools import LRUCache, TTLCache
+from cachetools import LRUCache, TTLCache, cached
 
 from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
@@ -33,71 +33,27 @@ _TRUSTED_S: Final = 0.5
 _CACHED_RESULTS: Final = 16
 
 
-class _EarlierJobs:
-    """The tasks of the earlier runs, for all of the program's pools."""
-
-    def __init__(self) -> None:
-        self.tasks: Final[dict[TaskKey, TaskId]] = {}
-        self.running: Final[set[TaskKey]] = set()
-        self.claimed: Final[set[TaskKey]] = set()
-        self._jobs: Final[set[JobId]] = set()
-        self._lock: Final = threading.RLock()
-
-    def load(self, client: Client, jobs: set[JobId], *, can_adopt: bool) -> None:
-        """List the tasks, close the jobs, and cancel what has not started."""
-        with self._lock:
-            for job in jobs - self._jobs:
-                with contextlib.suppress(ApiError):  # it has been deleted, or belongs to another root
-                    self._add(client, job, can_adopt=can_adopt)
-                self._jobs.add(job)
-
-    def refresh(self, client: Client) -> None:
-        """Find the tasks that no longer run. Any that waits for another attempt is cancelled."""
-        with self._lock:
-            jobs = {job for job, _ in self.running}
-            active = {view.id for job in jobs for view in client.tasks(job=job, status=Status.ACTIVE)}
-            self._cancel(client, {task for task in self.running if self.tasks[task] not in active})
-
-    def cancel_unclaimed(self, client: Client) -> None:
-        with self._lock:
-            self._cancel(client, self.running - self.claimed)
-
-    def _cancel(self, client: Client, tasks: set[TaskKey]) -> None:
-        if tasks:
-            client.cancel_tasks([self.tasks[task] for task in tasks])
-            self.running.difference_update(tasks)
-
-    def _add(self, client: Client, job: JobId, *, can_adopt: bool) -> None:
-        unfinished = set()
-        for view in client.tasks(job=job):
-            task = (job, view.meta.get(NUMBER_KEY, -1))
-            self.tasks[task] = max(view.id, self.tasks.get(task, ""))  # it may have been repeated with more packages
-            if can_adopt and view.status == Status.ACTIVE:
-                self.running.add(task)
-            elif view.status not in TERMINAL:
-                unfinished.add(task)
-        self._cancel(client, unfinished)
-        client.close_job(job)
-
-
-_earlier: Final = _EarlierJobs()
+#: The earlier runs' jobs that have been listed, and their tasks. All of the program's pools share these.
+_jobs: Final[set[JobId]] = set()
+_tasks: Final[dict[TaskKey, TaskId]] = {}
+_running: Final[set[TaskKey]] = set()
+_claimed: Final[set[TaskKey]] = set()
+_lock: Final = threading.RLock()
 
 
 class _TrustCheck:
     """The check that a result's worker is still trusted. The root checks that only when it grants a task."""
 
     def __init__(self, client: Client) -> None:
-        self._client: Final = client
-        self._cache: Final[TTLCache[None, KindSupport]] = TTLCache(1, _TRUSTED_S)
+        self._count_workers: Final = cached(TTLCache(1, _TRUSTED_S))(
+            lambda: client.kind_support(CODE_KIND, trusted=True)
+        )
 
     def find_objection(self, result: Result) -> str | None:
         """Return the reason why a result must not be read, if there is one."""
         if result.manifest is None:  # it has no value
             return None
-        support = self._cache.get(None)
-        if support is None:
-            support = self._client.kind_support(CODE_KIND, trusted=True) or KindSupport(workers=0, outdated=0)
-            self._cache[None] = support
+        support = self._count_workers() or KindSupport(workers=0, outdated=0)
         worker = result.manifest.worker  # the root has verified this
         if support.trusted_addresses is not None:
             if worker in support.trusted_addresses:
@@ -120,18 +76,27 @@ class EarlierResults:
         self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
         self._trust: Final = _TrustCheck(self._client) if swarm.job_options.trusted_only else None
         self._objections: Final[dict[TaskKey, str]] = {}
-        _earlier.load(self._client, recorder.runs.jobs, can_adopt=not (self._is_local or swarm.is_sharing))
+        with _lock:
+            for job in recorder.runs.jobs - _jobs:
+                with contextlib.suppress(ApiError):  # it has been deleted, or belongs to another root
+                    self._load_job(job, can_adopt=not (self._is_local or swarm.is_sharing))
+                _jobs.add(job)
 
     def claim(self, calls: Iterable[Call]) -> None:
         """Keep the running tasks of some calls from being cancelled."""
-        _earlier.claimed.update(attempt.task for call in calls for attempt in call.attempts)
+        _claimed.update(attempt.task for call in calls for attempt in call.attempts)
 
     def list_running(self) -> set[TaskKey]:
-        _earlier.refresh(self._client)
-        return set(_earlier.running)
+        """Return the tasks that still run. Any that waits for another attempt is cancelled."""
+        with _lock:
+            jobs = {job for job, _ in _running}
+            active = {view.id for job in jobs for view in self._client.tasks(job=job, status=Status.ACTIVE)}
+            self._cancel({task for task in _running if _tasks[task] not in active})
+            return set(_running)
 
     def cancel_unclaimed(self) -> None:
-        _earlier.cancel_unclaimed(self._client)
+        with _lock:
+            self._cancel(_running - _claimed)
 
     def find(
         self, call: Call, attempt: Attempt, verdicts: dict[TaskKey, tuple[int, bool | None]]
@@ -148,7 +113,7 @@ class EarlierResults:
             if attempt.task in self._objections:
                 return self._objections[attempt.task]
             if attempt.task in runs.delivered and (outcomes is None or attempt.offset < outcomes.count):
-                return "they failed" if attempt.task in _earlier.tasks else "the root no longer has their results"
+                return "they failed" if attempt.task in _tasks else "the root no longer has their results"
             return None
         if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
             return f"{name} has changed"
@@ -161,11 +126,11 @@ class EarlierResults:
         return self._lane.build_reader(call, outcomes, attempt.offset, is_reused=True)
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:
-        if task in _earlier.running:
+        if task in _running:
             return None
         if task not in self._outcomes:
             self._outcomes[task] = None
-            result = self._client.result(_earlier.tasks[task], raw=True) if task in _earlier.tasks else None
+            result = self._client.result(_tasks[task], raw=True) if task in _tasks else None
             if result is None or result.status is not Status.COMPLETED:
                 return None
             is_new = task not in self._recorder.runs.delivered
@@ -179,3 +144,21 @@ class EarlierResults:
                 route.repeat_warnings(result)
                 self._outcomes[task] = Outcomes(route, result, self._swarm.stream)
         return self._outcomes[task]
+
+    def _load_job(self, job: JobId, *, can_adopt: bool) -> None:
+        """List a job's tasks, cancel those that have not started, and close it."""
+        unfinished = set()
+        for view in self._client.tasks(job=job):
+            task = (job, view.meta.get(NUMBER_KEY, -1))
+            _tasks[task] = max(view.id, _tasks.get(task, ""))  # it may have been repeated with more packages
+            if can_adopt and view.status == Status.ACTIVE:
+                _running.add(task)
+            elif view.status not in TERMINAL:
+                unfinished.add(task)
+        self._cancel(unfinished)
+        self._client.close_job(job)
+
+    def _cancel(self, tasks: set[TaskKey]) -> None:
+        if tasks:
+            self._client.cancel_tasks([_tasks[task] for task in tasks])
+            _running.difference_update(tasks)

@@ -22,7 +22,7 @@ from swarm.dropin.guest.own import Invocation
 from swarm.dropin.job.own_hosts import OwnHosts
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorkers
-from swarm.dropin.keys.fingerprints import Basis, list_dependencies
+from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.names import name_program
 from swarm.dropin.pickles.copies import Copies
@@ -41,7 +41,7 @@ from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain
 from swarm.functions.source import ARGUMENT_READERS
 from swarm.pool.dispatcher import Dispatcher
-from swarm.pool.swarms import Session, open_session
+from swarm.pool.swarms import open_session
 
 __all__: list[str] = []
 
@@ -77,7 +77,9 @@ class Sender:
         self._uploader: shared_files.FileUploader | None = None
         self._files = shared_files.Version()
         self.begin(program)
-        self.dispatcher: Final = Dispatcher(self.swarm, functools.partial(_open_session, self.swarm))
+        self.dispatcher: Final = Dispatcher(
+            self.swarm, functools.partial(open_session, self.swarm, self.swarm.job_options, (), name_program())
+        )
         self.lane: Final = JobLane(self.swarm, self.dispatcher, pool)
 
     def begin(self, program: Globals) -> None:
@@ -175,10 +177,6 @@ class Sender:
         _, args, kwargs = invocation
         return None if are_plain(args, kwargs) else summarize_arguments(args, kwargs)
 
-    @property
-    def are_workers_isolated(self) -> bool:
-        return isinstance(self.swarm, OtherMachines) and self.swarm.are_isolated
-
     def isolate(self, shipment: Shipment) -> Shipment:
         """Return a shipment that only isolated workers can take, whichever others join later."""
         labels = (*shipment.route.labels, ISOLATED_LABEL)
@@ -219,13 +217,15 @@ class Sender:
         if self._is_late:
             return b""
         options = self.swarm.job_options
-        basis = Basis(
+        dependencies = list_dependencies(
+            state,
+            self._pool,
+            self._settings,
             choice=(type(self.swarm), self.swarm.may_pickle, options.labels, options.trusted_only, options.acceptance),
             variables=self.swarm.list_variables(self._settings),
             is_fork=self.swarm.is_fork,
             code=self.swarm.list_sent_code(),
         )
-        dependencies = list_dependencies(state, self._pool, self._settings, basis)
         return self._pool.recorder.define(name, dependencies, state.generators)
 
     def _create_shipment(self, name: str, own_modules: tuple[str, ...] | None) -> Shipment:
@@ -327,7 +327,3 @@ def _choose_swarm(pool: PoolSettings) -> type[OtherMachines | ThisMachine]:
     if pool.placement is Placement.LOCAL_SWARM:
         return ThisMachine
     return OwnHosts if pool.options.places else OtherMachines
-
-
-def _open_session(swarm: OtherMachines | ThisMachine, resources: contextlib.ExitStack) -> Session:
-    return open_session(swarm, swarm.job_options, (), name_program(), resources)

@@ -172,7 +172,7 @@ class FakeLane(Lane):
         self.is_isolated = True
 
     def accepts(self, call):
-        return super().accepts(call) and call.context.name not in self.refused
+        return not call.is_staying and call.context.name not in self.refused
 
     def connect(self):
         self.is_connecting = True
