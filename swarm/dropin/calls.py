@@ -323,6 +323,12 @@ class Call:
         return range(0) if is_superseded else range(self.index, self.index + self.count)
 
 
+def add_cause(error: Exception, cause: BaseException | None) -> Exception:
+    """Do what ``raise error from cause`` does, for an error that is delivered instead of raised."""
+    error.__cause__ = cause
+    return error
+
+
 def finish_future(future: CallFuture[Any], _index: int, is_success: bool, value: Any) -> None:
     if is_success:
         succeed(future, value)

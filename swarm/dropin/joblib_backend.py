@@ -19,7 +19,7 @@ from joblib.executor import get_memmapping_executor
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 from joblib.parallel import BatchedCalls, FallbackToBackend, LokyBackend, MultiprocessingBackend, SequentialBackend
 
-from swarm.dropin.calls import ChunkReceiver, Series, finish_future
+from swarm.dropin.calls import ChunkReceiver, Series, add_cause, finish_future
 from swarm.dropin.core import Core
 from swarm.dropin.guest import own
 from swarm.dropin.guest.bindings import search_libraries
@@ -303,16 +303,14 @@ def _finish_in_pool(future: CallFuture[Any], outcome: Any) -> None:
         has_failed = isinstance(outcome[0], BaseException)
         finish_future(future, 0, not has_failed, outcome[0] if has_failed else outcome)
         return
-    error = outcome
     if not isinstance(outcome, MaybeEncodingError):
-        error = pickle.PicklingError(f"Could not pickle the task to send it to the workers: {outcome}")
-        error.__cause__ = outcome
-    finish_future(future, 0, False, error)
+        outcome = add_cause(
+            pickle.PicklingError(f"Could not pickle the task to send it to the workers: {outcome}"), outcome
+        )
+    finish_future(future, 0, False, outcome)
 
 
 def _finish(future: CallFuture[Any], is_success: bool, value: Any) -> None:
     if not is_success and isinstance(value, TaskError) and value.reason == Reason.CRASHED:
-        cause = value.__cause__
-        value = TerminatedProcess(value.function, value.task, value.reason, value.message)
-        value.__cause__ = cause
+        value = add_cause(TerminatedProcess(value.function, value.task, value.reason, value.message), value.__cause__)
     finish_future(future, 0, is_success, value)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk
+from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk, add_cause
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.keys.fingerprints import list_dependencies
@@ -307,9 +307,7 @@ class Preparer:
 def _wrap_as_loky(error: Exception) -> Exception:
     if isinstance(error, SwarmError | pickle.PicklingError):
         return error
-    wrapper = pickle.PicklingError(f"Could not pickle the task to send it to the workers: {error}")
-    wrapper.__cause__ = error
-    return wrapper
+    return add_cause(pickle.PicklingError(f"Could not pickle the task to send it to the workers: {error}"), error)
 
 
 def _summarize(invocation: Invocation) -> str | None:

@@ -22,7 +22,7 @@ from multiprocessing.pool import CLOSE, INIT, RUN, TERMINATE
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
-from swarm.dropin.calls import ChunkReceiver, Receiver, Series
+from swarm.dropin.calls import ChunkReceiver, Receiver, Series, add_cause
 from swarm.dropin.core import Core
 from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
@@ -259,9 +259,7 @@ class Pool(multiprocessing.pool.Pool):
 
     def _finish(self, key: int, index: int, is_success: bool, value: Any) -> None:
         if not is_success and isinstance(value, SystemExit):  # it would end the program as if that had succeeded
-            error = BrokenProcessPool(f"a call raised {value!r}")
-            error.__cause__ = value
-            value = error
+            value = add_cause(BrokenProcessPool(f"a call raised {value!r}"), value)
         if not is_success and isinstance(value.__cause__, _RemoteTraceback):
             object.__setattr__(value, "__cause__", self._module.RemoteTraceback(value.__cause__.tb))  # it may be frozen
         try:

@@ -18,7 +18,7 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
 
 from swarm.dropin import sharing
-from swarm.dropin.calls import Call
+from swarm.dropin.calls import Call, add_cause
 from swarm.dropin.counts import MapCount, Work
 from swarm.dropin.groups import Pace, can_join, can_start_elsewhere, take_group, take_last_group, take_own_group
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
@@ -536,6 +536,4 @@ def _as_failure(error: BaseException) -> Exception:
     """Return the exception with which a call fails. ``SystemExit`` could end the program as if it had succeeded."""
     if isinstance(error, Exception):
         return error
-    failure = BrokenProcessPool(f"delivering the result raised {error!r}")
-    failure.__cause__ = error
-    return failure
+    return add_cause(BrokenProcessPool(f"delivering the result raised {error!r}"), error)
