@@ -8,7 +8,7 @@ import multiprocessing
 import pickle
 import sys
 from collections.abc import Iterable, Iterator
-from types import FunctionType, ModuleType
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition
@@ -98,17 +98,6 @@ def add_backend_name() -> None:
         parallel.BACKENDS.setdefault("swarm", parallel.BACKENDS.get("loky"))
 
 
-class _LimitedFile:
-    def __init__(self, max_bytes: int) -> None:
-        self.data: Final = bytearray()
-        self._max_bytes: Final = max_bytes
-
-    def write(self, data: Any) -> None:
-        if len(self.data) + memoryview(data).nbytes > self._max_bytes:
-            raise OverflowError
-        self.data.extend(pickle.PickleBuffer(data).raw())
-
-
 def _list_slots(main: ModuleType) -> Iterator[tuple[_Slot, object]]:
     """Yield what loky copies for each batch, with its values."""
     changed = vars(main).get(CHANGED_GLOBALS, ())
@@ -147,9 +136,15 @@ def _is_mutable(value: object) -> bool:
 
 
 def _pickle(value: object, max_bytes: int) -> bytes | None:
-    file = _LimitedFile(max_bytes)
+    data = bytearray()
+
+    def write(piece: Any) -> None:
+        if len(data) + memoryview(piece).nbytes > max_bytes:
+            raise OverflowError
+        data.extend(pickle.PickleBuffer(piece).raw())
+
     try:
-        Pickler(vars(sys.modules[MAIN]), file=file).dump(value)
+        Pickler(vars(sys.modules[MAIN]), file=SimpleNamespace(write=write)).dump(value)
     except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
         return None
-    return bytes(file.data)
+    return bytes(data)

@@ -471,8 +471,7 @@ class ThisMachine(LocalSwarm):
         return program.settings | {"variables": variables, "directory": os.getcwd(), "path": sys.path}
 
     def list_variables(self, settings: Mapping[str, Any]) -> Mapping[str, str]:
-        variables: Mapping[str, str] = settings["variables"]
-        return variables
+        return dict(settings["variables"])
 
     def release_variables(self, _state: State) -> Layer | None:
         """Return no step, because the processes inherit all variables."""

@@ -13,6 +13,8 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from swarm.functions.source import walk_code
+
 __all__: list[str] = []
 
 #: The file name of a program that follows ``-c``.
@@ -151,8 +153,7 @@ def list_definitions(code: CodeType) -> list[ast.FunctionDef | ast.AsyncFunction
 
 def _list_locals(code: CodeType) -> set[str]:
     """Return the local names of a function, and those of the functions within it."""
-    inner = (_list_locals(one) for one in code.co_consts if isinstance(one, CodeType))
-    return {*code.co_varnames, *code.co_cellvars, *code.co_freevars}.union(*inner)
+    return {name for one in walk_code(code) for name in (*one.co_varnames, *one.co_cellvars, *one.co_freevars)}
 
 
 class _Reader:
