@@ -57,7 +57,7 @@ async def _run(program: Program) -> None:
 
 
 class _Root:
-    """The ``swarm.dropin.hosts.root.Root``. ``directory`` is the hub's own."""
+    """The ``swarm.dropin.hosts.connection.Root``. ``directory`` is the hub's own."""
 
     def __init__(self, directory: Path) -> None:
         self._data = directory / "root"

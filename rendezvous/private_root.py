@@ -48,7 +48,7 @@ _RECENT_JOBS: Final = 100
 
 
 class HostsApi:
-    """The root's side of ``swarm.dropin.hosts.root.Root``."""
+    """The root's side of ``swarm.dropin.hosts.connection.Root``."""
 
     def __init__(self, resources: root.RootResources) -> None:
         self.login: Final = {"url": resources.settings.local_url, "key": str(resources.directory.operator_key())}

@@ -125,6 +125,7 @@ MOVED: Final = {
     "swarm.dropin.errors": "swarm.dropin.encoding.errors",
     "swarm.dropin.files.tracked": "swarm.dropin.receiving.file_summary",
     "swarm.dropin.fingerprints": "swarm.dropin.keys.fingerprints",
+    "swarm.dropin.hosts.root": "swarm.dropin.hosts.connection",
     "swarm.dropin.lanes.caches": "swarm.dropin.receiving.caches",
     "swarm.dropin.lanes.calls": "swarm.dropin.calls",
     "swarm.dropin.lanes.counts": "swarm.dropin.counts",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import posix  # a recorder wraps the functions of os
+import shutil
 import stat
 import time
 from collections.abc import Iterable
@@ -141,3 +142,14 @@ def _read_time(path: Path) -> float:
         return path.lstat().st_mtime
     except OSError:  # another program has removed it
         return 0.0
+
+
+def delete_tree(directory: Path) -> None:
+    """Delete as much as possible of a directory that may have read-only subdirectories."""
+    for parent, names, _ in os.walk(directory):
+        for name in names:
+            path = os.path.join(parent, name)
+            if not os.path.islink(path):
+                with contextlib.suppress(OSError):
+                    os.chmod(path, 0o700)
+    shutil.rmtree(directory, ignore_errors=True)

@@ -14,7 +14,15 @@ from typing import Final
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
-from swarm.dropin.resuming.records import Begun, Identity, Record, Returned, TaskKey, Witnessed, append_record
+from swarm.dropin.resuming.records import (
+    Begun,
+    Identity,
+    JournalWriter,
+    Record,
+    Returned,
+    TaskKey,
+    Witnessed,
+)
 from swarm.functions.wrappers import watch_method
 from swarm.process.open_files import has_unnamed_shared_memory
 from swarm.process.platform import count_written_bytes
@@ -44,7 +52,7 @@ class Witness:
         self.budget: Final = Budget(math.inf if is_resumed else _FREE_S)
         self.written: list[bytes] = []
         self._is_remote: Final = is_remote
-        self._journal: Final = _JournalWriter(journal)
+        self._journal: Final = JournalWriter(journal)
         self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append)
         self._task: TaskKey | None = None
         self._allowance: Final = Allowance(os.fsdecode(journal))
@@ -144,33 +152,6 @@ class Witness:
 
     def _note_shared_memory(self, *_args: object, **_options: object) -> None:
         self._shares_memory = True
-
-
-class _JournalWriter:
-    """A process's connection to the program's journal."""
-
-    def __init__(self, path: bytes) -> None:
-        self._path: Final = path
-        self._descriptor = -1
-        self._status: os.stat_result | None = None
-        self.written_bytes = 0
-
-    def append(self, *records: Record | Begun) -> bool:
-        try:
-            if not self._is_open():
-                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
-                self._status = os.fstat(self._descriptor)
-            self.written_bytes += append_record(self._descriptor, *records)
-        except OSError:  # a task without its record is not reused
-            return False
-        return True
-
-    def _is_open(self) -> bool:
-        """Return whether the descriptor is still the journal's. A call may have closed it, and opened another file."""
-        try:
-            return self._status is not None and os.path.samestat(self._status, os.fstat(self._descriptor))
-        except OSError:
-            return False
 
 
 @functools.cache

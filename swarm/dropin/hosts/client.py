@@ -49,6 +49,16 @@ def get_own_installation() -> Installation:
     return Installation(sys.executable, [*map(os.path.abspath, filter(None, entries)), project])
 
 
+def listen_privately(prefix: str, name: str) -> tuple[str, _socket.socket]:
+    """Return a new directory that only this user can open, and a socket that listens there."""
+    directory = f"/tmp/{prefix}-{os.urandom(8).hex()}"  # noqa: S108 -- TMPDIR may be too long for a socket
+    os.mkdir(directory, 0o700)
+    listener = _socket.socket(_socket.AF_UNIX)
+    listener.bind(f"{directory}/{name}")
+    listener.listen(_BACKLOG)
+    return directory, listener
+
+
 class Survey(NamedTuple):
     """What a hub knows about its hosts. One that has not answered yet may run calls in place."""
 
@@ -79,14 +89,10 @@ class Hub:
             installation: The one with which it runs.
             options: The ``grants``, ``read`` and ``files`` of ``swarm.dropin.hosts.start.Program``.
         """
-        directory = f"/tmp/swarm-hub-{os.urandom(8).hex()}"  # noqa: S108 -- TMPDIR may be too long for a socket
-        os.mkdir(directory, 0o700)
+        directory, listener = listen_privately("swarm-hub", SOCKET_FILE)
         arguments = {"pid": os.getpid(), "directory": directory, "places": places, **options}
         arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
-        listener = _socket.socket(_socket.AF_UNIX)
         try:
-            listener.bind(f"{directory}/{SOCKET_FILE}")
-            listener.listen(_BACKLOG)
             listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
             source = listener_copy if listener.fileno() == LISTENER else listener.fileno()
             argv = [*_IN_BACKGROUND, *installation.build_command(_MAIN), json.dumps(arguments)]

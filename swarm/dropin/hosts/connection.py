@@ -10,17 +10,16 @@ import math
 import os
 import time
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 
 from swarm.dropin.hosts.commands import Prompts, build_command
 from swarm.dropin.hosts.effects import Effects
-from swarm.dropin.hosts.link import Link, LinkLost
+from swarm.dropin.hosts.link import Link, LinkLost, Socket
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
-from swarm.dropin.hosts.root import Root
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Shell
 from swarm.formatting.counts import number_of
@@ -44,6 +43,28 @@ _NO_SANDBOX_NOTICE: Final = (
     "{name} runs calls as you, without a sandbox, because {problem}. They can reach the paths of --read and --files "
     "only by relative names."
 )
+
+
+class Root(Protocol):
+    """The hub's private root. A worker is identified by a label that only it has. The coroutines wait for the start."""
+
+    async def log_in(self, journal: str | None) -> dict[str, str]:
+        """Return the ``url`` and the ``key`` with which the program can send code, given its journal."""
+
+    async def invite(self) -> str:
+        """Return a join link for one trusted worker."""
+
+    async def connect(self) -> Socket:
+        """Open a connection to the routes for workers."""
+
+    def count_processes(self, label: str) -> int:
+        """Return the number of a worker's processes, or 0 if it has not joined."""
+
+    def list_addresses(self, label: str) -> Sequence[str]:
+        """Return the multiaddrs of a worker's peer, if it has one."""
+
+    async def remove_worker(self, label: str) -> int:
+        """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
 
 
 class State(enum.StrEnum):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
+import functools
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -11,13 +11,22 @@ from typing import Final
 import msgspec
 
 from swarm.dropin.hosts.link import LinkLost
-from swarm.dropin.resuming.records import LENGTH_BYTES, Begun, Digested, Opened, TaskKey, Witnessed, append_record
+from swarm.dropin.resuming.records import (
+    LENGTH_BYTES,
+    Begun,
+    Digested,
+    JournalWriter,
+    Opened,
+    TaskKey,
+    Witnessed,
+)
 from swarm.formatting.paths import show_path
 
 __all__: list[str] = []
 
 #: A host cannot add other records to the journal, because those have pickles.
 _RECORDS: Final = msgspec.msgpack.Decoder(Begun | Digested | Opened | Witnessed)
+_open_journal: Final = functools.cache(JournalWriter)
 
 
 class Effects:
@@ -56,9 +65,4 @@ class Effects:
         elif isinstance(record, Witnessed):
             self._unfinished.pop(record.task, None)
         if (journal := self._get_journal()) is not None:
-            with contextlib.suppress(OSError):  # a task without its record is not reused
-                descriptor = os.open(journal, os.O_WRONLY | os.O_APPEND)
-                try:
-                    append_record(descriptor, record)
-                finally:
-                    os.close(descriptor)
+            _open_journal(os.fsencode(journal)).append(record)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import collections
 import contextlib
 import functools
 import json
@@ -13,11 +12,10 @@ from typing import Any, Final
 
 from swarm.dropin.hosts.client import LISTENER, Survey
 from swarm.dropin.hosts.commands import Prompts
-from swarm.dropin.hosts.connection import Connection, Services, State
+from swarm.dropin.hosts.connection import Connection, Root, Services, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
-from swarm.dropin.hosts.root import Root
 from swarm.dropin.hosts.setup import Supplies
 from swarm.dropin.hosts.shell import HostError
 from swarm.dropin.hosts.start import Program
@@ -49,9 +47,8 @@ class Hub:
             for number in range(1, place.workers + 1):
                 title = place.text if place.workers == 1 else f"{place.text} #{number}"
                 self._connections.append(Connection(place, title, self._services))
-        #: The name of each allowed wheel's file, by its package and its hash.
-        self._wheels: Final[dict[str, dict[str, str]]] = collections.defaultdict(dict)
-        self._urls: Final[dict[str, str]] = {}
+        #: The package and the URL of each allowed wheel, by its hash.
+        self._wheels: Final[dict[str, tuple[str, str]]] = {}
 
     async def run(self) -> None:
         """Serve the program until this is cancelled, and then end the commands."""
@@ -65,13 +62,13 @@ class Hub:
 
     def list_wheels(self, package: str) -> dict[str, str]:
         """Return the names of a package's allowed wheels, by their hashes."""
-        return self._wheels.get(package, {})
+        return {sha256: name_file(url) for sha256, (name, url) in self._wheels.items() if name == package}
 
     async def fetch_wheel(self, sha256: str) -> Path | None:
         """Return a wheel's file, or None if it is not allowed or cannot be downloaded."""
-        if sha256 not in self._urls:
+        if sha256 not in self._wheels:
             return None
-        write = functools.partial(download, self._urls[sha256], sha256)
+        write = functools.partial(download, self._wheels[sha256][1], sha256)
         try:
             async with self._services.supplies.locks[sha256]:
                 return await asyncio.to_thread(ensure_cached, f"wheel-{sha256}", write)
@@ -105,8 +102,7 @@ class Hub:
             return self._check()
         if name == "allow_wheels":
             for package, url, sha256 in arguments["wheels"]:
-                self._wheels[package][sha256] = name_file(url)
-                self._urls[sha256] = url
+                self._wheels[sha256] = package, url
             return None
         return self.messages.summarize_losses()
 

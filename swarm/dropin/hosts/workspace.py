@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import shutil
 import socket
 import stat
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.process.locks import try_lock
-from swarm.process.retention import has_expired
+from swarm.process.retention import delete_tree, has_expired
 from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
@@ -81,12 +80,7 @@ def _clear(workspace: Path) -> None:
 
 
 def _remove(path: Path) -> None:
-    if not path.is_dir() or path.is_symlink():
+    if path.is_dir() and not path.is_symlink():
+        delete_tree(path)  # a worker makes its inputs read-only
+    else:
         path.unlink(missing_ok=True)
-        return
-    for directory, names, _ in os.walk(path):
-        for child in (os.path.join(directory, name) for name in names):
-            with contextlib.suppress(OSError):  # a worker makes its inputs read-only
-                if not os.path.islink(child):
-                    os.chmod(child, 0o700)
-    shutil.rmtree(path, ignore_errors=True)

@@ -5,7 +5,6 @@ Every program waits for this module, so it imports the slow ones only for the op
 
 from __future__ import annotations
 
-import _socket  # importing socket takes a fifth of the command's time
 import contextlib
 import json
 import os
@@ -15,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
 from swarm.api.login import has_login, uses_saved_login
-from swarm.dropin.hosts.client import Hub, get_own_installation
+from swarm.dropin.hosts.client import Hub, get_own_installation, listen_privately
 from swarm.dropin.hosts.places import ON_VARIABLE, Place, resolve_places
 from swarm.dropin.launcher.commands import allow_variables, has_flag, locate_command, read_command, split_flags
 from swarm.dropin.launcher.interpreters import find_python, find_runtime
@@ -25,7 +24,6 @@ from swarm.errors import ConfigurationError
 __all__: list[str] = []
 
 _STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
-_BACKLOG: Final = 128
 _PLACE_FLAGS: Final = frozenset({"--on", "--with-local", "--no-local"})
 
 
@@ -187,11 +185,8 @@ def _start_broker(*, is_local: bool, budget_wei: int | None, is_dormant: bool) -
     """
     pid = os.getpid()
     endings = _watch_process(pid)
-    address = f"/tmp/swarm-python-{os.urandom(8).hex()}/broker"  # noqa: S108 -- TMPDIR may be too long for a socket
-    os.mkdir(os.path.dirname(address), 0o700)
-    listener = _socket.socket(_socket.AF_UNIX)
-    listener.bind(address)
-    listener.listen(_BACKLOG)
+    directory, listener = listen_privately("swarm-python", "broker")
+    address = f"{directory}/broker"
     if child := os.fork():
         listener.close()
         os.waitpid(child, 0)

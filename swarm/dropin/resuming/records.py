@@ -297,3 +297,30 @@ def _identify_tree(pattern: bytes) -> Identity:
             with contextlib.suppress(OSError):
                 paths += sorted(os.path.join(path, name) for name in posix.listdir(path) if name != b"__pycache__")
     return Identity(0, digest=digest.digest())
+
+
+class JournalWriter:
+    """A process's connection to the program's journal."""
+
+    def __init__(self, path: bytes) -> None:
+        self._path: Final = path
+        self._descriptor = -1
+        self._status: os.stat_result | None = None
+        self.written_bytes = 0
+
+    def append(self, *records: Record | Begun) -> bool:
+        try:
+            if not self._is_open():
+                self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
+                self._status = os.fstat(self._descriptor)
+            self.written_bytes += append_record(self._descriptor, *records)
+        except OSError:  # a task without its record is not reused
+            return False
+        return True
+
+    def _is_open(self) -> bool:
+        """Return whether the descriptor is still the journal's. A call may have closed it, and opened another file."""
+        try:
+            return self._status is not None and os.path.samestat(self._status, os.fstat(self._descriptor))
+        except OSError:
+            return False

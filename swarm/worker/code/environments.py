@@ -43,6 +43,7 @@ from swarm.functions.presence import get_activity
 from swarm.functions.runtime import list_compiled_requirements
 from swarm.model import JobId
 from swarm.process.platform import count_cores
+from swarm.process.retention import delete_tree
 from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
 from swarm.worker.code.installed import Unpacked
@@ -56,7 +57,6 @@ from swarm.worker.code.pythons import (
 )
 from swarm.worker.code.reuse import link_packages, move_into
 from swarm.worker.inputs.cache import InputCache, Workspace
-from swarm.worker.inputs.trees import delete_tree
 from swarm.worker.preparations import Preparations, Progress
 
 __all__: list[str] = []

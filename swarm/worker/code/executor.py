@@ -33,6 +33,7 @@ from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.renewal import KEEPER_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
 from swarm.model import Cid, JobId, Reason
+from swarm.process.retention import delete_tree
 from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
@@ -44,7 +45,7 @@ from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
 from swarm.worker.inputs.cache import InputCache
-from swarm.worker.inputs.trees import delete_tree, measure_tree
+from swarm.worker.inputs.trees import measure_tree
 from swarm.worker.preparations import Preparations
 from swarm.worker.traffic import Traffic
 

@@ -39,6 +39,7 @@ from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.renewal import RENEW_SIGNAL
 from swarm.model import Reason
 from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
+from swarm.process.retention import delete_tree
 from swarm.worker.code.environments import Environment
 from swarm.worker.code.pythons import list_runtime
 from swarm.worker.code.relay import RelayCapture
@@ -53,7 +54,6 @@ from swarm.worker.code.sandbox import (
     Sandbox,
     list_loader_variables,
 )
-from swarm.worker.inputs.trees import delete_tree
 
 __all__: list[str] = []
 

@@ -34,12 +34,13 @@ from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
 from swarm.functions.presence import get_activity
 from swarm.model import Cid
+from swarm.process.retention import delete_tree
 from swarm.storage.blocks import measure_usable_space
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot
-from swarm.worker.inputs.trees import Tree, backdate, delete_tree, measure_directory, measure_tree
+from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree
 
 __all__: list[str] = []
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import shutil
 import time
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -48,17 +47,6 @@ def measure_directory(directory: Path) -> int:
             with contextlib.suppress(OSError):  # a program may still be writing there
                 size_bytes += measure_member(os.lstat(os.path.join(parent, name)).st_size)
     return size_bytes
-
-
-def delete_tree(directory: Path) -> None:
-    """Delete as much as possible of a directory that may have read-only subdirectories."""
-    for parent, names, _ in os.walk(directory):
-        for name in names:
-            path = os.path.join(parent, name)
-            if not os.path.islink(path):
-                with contextlib.suppress(OSError):
-                    os.chmod(path, 0o700)
-    shutil.rmtree(directory, ignore_errors=True)
 
 
 class Tree:
