@@ -173,6 +173,7 @@ MOVED: Final = {
     "swarm.dropin.shared_files": "swarm.dropin.sending.shared_files",
     "swarm.dropin.state": "swarm.dropin.pickles.state",
     "swarm.dropin.stragglers": "swarm.dropin.job.stragglers",
+    "swarm.dropin.with_local": "swarm.dropin.hosts.places",
     "swarm.durations": "swarm.formatting.durations",
     "swarm.examples": "swarm.crawler.by_example",
     "swarm.examples.evidence": "swarm.crawler.by_example.evidence",

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.dropin.files.rules import check_overlap, check_paths, is_shared_temporary
-from swarm.dropin.hosts.places import Place, resolve_places
-from swarm.dropin.with_local import resolve_with_local
+from swarm.dropin.hosts.places import Place, resolve_places, resolve_with_local
 from swarm.errors import ConfigurationError
 from swarm.jobs.job_options import JobOptions
 

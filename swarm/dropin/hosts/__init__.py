@@ -6,7 +6,7 @@ worker, and carries that worker's traffic over the command's input and output, w
 
 In the program:
 
-- ``places``: the values of ``--on``.
+- ``places``: the values of ``--on`` and ``--with-local``.
 - ``client``: the start of the hub, and the requests to it.
 
 In the hub, which ``rendezvous.private`` starts:

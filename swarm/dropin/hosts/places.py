@@ -1,9 +1,9 @@
-"""The values of ``--on``. ``swarm python`` reads them at every start, so keep this module's imports fast."""
+"""The values of ``--on`` and ``--with-local``. ``swarm python`` reads them at every start, so keep the imports fast."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from swarm.errors import ConfigurationError
@@ -15,6 +15,7 @@ MAX_WORKERS: Final = 256
 #: The programs that queue a command. They affect only defaults and messages, so any other scheduler works too.
 _SCHEDULERS: Final = frozenset({"bsub", "condor_submit", "flux", "oarsub", "qrsh", "qsub", "srun"})
 _EXAMPLE: Final = "examples: --on lab1,lab2   --on '4*ssh login srun -c8'"
+WITH_LOCAL_VARIABLE: Final = "SWARM_WITH_LOCAL"
 
 
 class Place(NamedTuple):
@@ -82,3 +83,20 @@ def _parse_place(text: str) -> Place:
         hint = "use srun, which takes the same options"
         raise ConfigurationError(f"--on {text}: this would not connect to a shell on the job's node", hint=hint)
     return place
+
+
+def resolve_with_local(choice: bool | None, places: Sequence[Place] = ()) -> bool | None:
+    """Return an explicit choice, or else True if the variable is on. Turning it off does not mean ``--no-local``.
+
+    With the places of ``--on``, this machine takes part unless it is a cluster's login node.
+    """
+    if choice is not None:
+        return choice
+    if places:
+        return not any(place.is_queued_here for place in places)
+    text = os.environ.get(WITH_LOCAL_VARIABLE, "").strip()
+    if text.lower() in ("1", "true", "yes"):
+        return True
+    if text.lower() in ("", "0", "false", "no"):
+        return None
+    raise ConfigurationError(f"{WITH_LOCAL_VARIABLE} must be 1, true, yes, 0, false or no, not {text!r}")

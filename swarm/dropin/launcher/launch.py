@@ -15,10 +15,9 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from swarm.api.login import has_login, uses_saved_login
 from swarm.dropin.hosts.client import Hub, get_own_installation, listen_privately
-from swarm.dropin.hosts.places import ON_VARIABLE, Place, resolve_places
+from swarm.dropin.hosts.places import ON_VARIABLE, WITH_LOCAL_VARIABLE, Place, resolve_places, resolve_with_local
 from swarm.dropin.launcher.commands import allow_variables, has_flag, locate_command, read_command, split_flags
 from swarm.dropin.launcher.interpreters import find_python, find_runtime
-from swarm.dropin.with_local import WITH_LOCAL_VARIABLE, resolve_with_local
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
