@@ -123,6 +123,7 @@ MOVED: Final = {
     "swarm.door_member": "swarm.api.enrolment",
     "swarm.door_session": "swarm.api.session",
     "swarm.dropin.errors": "swarm.dropin.encoding.errors",
+    "swarm.dropin.files.attributes": "swarm.dropin.files.writing",
     "swarm.dropin.files.tracked": "swarm.dropin.receiving.file_summary",
     "swarm.dropin.fingerprints": "swarm.dropin.keys.fingerprints",
     "swarm.dropin.hosts.root": "swarm.dropin.hosts.connection",

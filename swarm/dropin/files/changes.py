@@ -30,10 +30,17 @@ from swarm.content.file_archive import (
     read_file,
 )
 from swarm.content.layout import Layout, find_root
-from swarm.dropin.files.attributes import set_attributes
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.returned_paths import EXECUTABLE, READ_ONLY, check_returned, is_program, is_read_only
-from swarm.dropin.files.writing import STAGING_PREFIX, Conflict, Transaction, delete_directory, digest_file, stage
+from swarm.dropin.files.writing import (
+    STAGING_PREFIX,
+    Conflict,
+    Transaction,
+    delete_directory,
+    digest_file,
+    set_attributes,
+    stage,
+)
 from swarm.errors import MalformedInput
 from swarm.formatting.file_names import fold
 from swarm.formatting.secrets import has_private_key
