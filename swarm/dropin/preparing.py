@@ -19,9 +19,8 @@ from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.keys.inheritance import Inheritance
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.names import name_function
-from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Part, Parts, are_plain
+from swarm.dropin.pickles.parts import MIN_PART_BYTES, CallPickler, Copies, Part, Parts, are_plain
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError, SwarmError

@@ -25,7 +25,6 @@ from swarm.dropin.guest.own import Invocation
 from swarm.dropin.keys.fingerprints import list_imported, read_seeded_state
 from swarm.dropin.keys.settings import DIGEST_BYTES, LIBRARIES, find_difference, record_settings
 from swarm.dropin.loading import load
-from swarm.dropin.losses import describe_loss, describe_repetition
 from swarm.dropin.names import unwrap_partial
 from swarm.dropin.pickles.call_settings import Setting, list_settings
 from swarm.dropin.pickles.effects import Effects, find_seeded
@@ -34,7 +33,7 @@ from swarm.dropin.pickles.library_sites import list_module_uses
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.pool import PoolSettings
-from swarm.dropin.recorder import digest_value
+from swarm.dropin.recorder import describe_loss, describe_repetition, digest_value
 from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
 

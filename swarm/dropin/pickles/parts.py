@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import hashlib
 import itertools
+import mmap
 import pickle
 import sys
+import tempfile
+import weakref
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from types import BuiltinMethodType, FunctionType, MethodType, SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 
 import attrs
 from cachetools import LRUCache
@@ -37,6 +41,8 @@ _MAX_KNOWN_BYTES: Final = 32_000_000
 _MAX_PACKED: Final = 16
 #: A task lists each of its uploaded parts, and its size is limited.
 MAX_PARTS: Final = 64
+#: A file is freed when none of its parts exists any more, so a new one begins at this size.
+_MAX_FILE_BYTES: Final = 64_000_000
 
 
 @attrs.define(eq=False)
@@ -320,3 +326,44 @@ def _list_candidates(values: Iterable[Any], depth: int) -> Iterator[object]:
 
 def _weigh(part: Part) -> int:
     return MIN_PART_BYTES + (0 if part.size_bytes > MAX_INLINE_PART_BYTES else part.size_bytes)
+
+
+class Copies:
+    """One thread's writer of temporary files, for the pickles of unfinished calls that would take too much memory."""
+
+    def __init__(self) -> None:
+        self._file: _TemporaryFile | None = None
+
+    def add(self, part: Part) -> bool:
+        """Give a part a copy, and return False if the disk is full."""
+        if part.copy is not None or part.data is None:
+            return part.copy is not None
+        try:
+            if self._file is None or self._file.stream.tell() > _MAX_FILE_BYTES:
+                self._file = _TemporaryFile()
+            offset = self._file.stream.tell()
+            self._file.stream.write(part.data)
+            self._file.stream.flush()
+        except OSError:
+            self._file = None
+            return False
+        part.copy = functools.partial(self._file.read, offset, part.size_bytes)
+        return True
+
+
+class _TemporaryFile:
+    """A file without a name, which is closed when nothing refers to it."""
+
+    def __init__(self) -> None:
+        self.stream: Final = tempfile.TemporaryFile()  # noqa: SIM115
+        weakref.finalize(self, discard, self.stream)
+
+    def read(self, offset: int, size_bytes: int) -> bytes:
+        with mmap.mmap(self.stream.fileno(), 0, access=mmap.ACCESS_READ) as mapped:  # another thread may be writing
+            return mapped[offset : offset + size_bytes]
+
+
+def discard(stream: IO[bytes]) -> None:
+    """Close a temporary file. That fails if the disk is full."""
+    with contextlib.suppress(OSError):
+        stream.close()

@@ -28,7 +28,7 @@ from swarm.dropin.files.returned_paths import READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
-from swarm.dropin.pickles.copies import discard
+from swarm.dropin.pickles.parts import discard
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.file_summary import Section, Summary
 from swarm.dropin.receiving.output import find_output

@@ -25,10 +25,9 @@ from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorker
 from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.names import name_program
-from swarm.dropin.pickles.copies import Copies
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Part, Parts, are_plain
+from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Copies, Part, Parts, are_plain
 from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import Placement
