@@ -14,14 +14,13 @@ from typing import Final, Protocol
 
 import attrs
 
-from swarm.dropin.hosts.commands import Prompts, build_command
 from swarm.dropin.hosts.effects import Effects
 from swarm.dropin.hosts.link import Link, LinkLost, Socket
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
-from swarm.dropin.hosts.shell import HostError, Shell
+from swarm.dropin.hosts.shell import HostError, Prompts, Shell, build_command
 from swarm.formatting.counts import number_of
 
 __all__: list[str] = []

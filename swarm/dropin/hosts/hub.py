@@ -11,13 +11,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.dropin.hosts.client import LISTENER, Survey
-from swarm.dropin.hosts.commands import Prompts
 from swarm.dropin.hosts.connection import Connection, Root, Services, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
 from swarm.dropin.hosts.setup import Supplies
-from swarm.dropin.hosts.shell import HostError
+from swarm.dropin.hosts.shell import HostError, Prompts
 from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 

@@ -1,4 +1,4 @@
-"""The conversation with a host's shell, before its agent starts.
+"""The command that starts a host's shell, and the conversation with that shell before its agent starts.
 
 The shell runs a loop that reads one request at a time. Programs read ahead from a pipe, so nothing is sent until the
 previous request has been answered. Each read has a time limit, so the shell also ends if the network is lost.
@@ -9,14 +9,19 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import getopt
 import os
+import shlex
 import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.link import PING_INTERVAL_S, Socket
+from swarm.dropin.hosts.places import Place
 from swarm.errors import SwarmError
+from swarm.process.locks import is_held
 
 __all__: list[str] = []
 
@@ -58,6 +63,8 @@ _COMMAND_HINT: Final = "A value of --on with a space is a command. Separate host
 _MAX_LINE_BYTES: Final = 1_000_000
 #: The time that a command gets to exit after its input has closed, and then after SIGTERM.
 _EXIT_S: Final = 3.0
+_ASKPASS: Final = "from swarm.dropin.hosts.askpass import main; main()"
+_SSH_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 
 
 class HostError(SwarmError):
@@ -206,3 +213,55 @@ async def _read_line(reader: asyncio.StreamReader) -> str:
         return "\n"
     except OSError:
         return ""
+
+
+def build_command(place: Place) -> list[str]:
+    program, *arguments = place.words
+    if os.path.basename(program) != "ssh":
+        return [os.path.expanduser(program), *arguments, "sh"]
+    remote = _find_remote_command(arguments)
+    if not (place.is_queued and remote):
+        return [program, "-T", *arguments, "sh"]
+    return [program, "-T", *arguments[: -len(remote)], QUEUE_GUARD, "|", "(", *remote, "sh", ";", "kill", "0", ")"]
+
+
+def _find_remote_command(arguments: list[str]) -> list[str]:
+    """Return the arguments of ``ssh`` that follow the destination and the options on both sides of it."""
+    try:
+        _, rest = getopt.getopt(arguments, _SSH_OPTIONS)
+        return getopt.getopt(rest[1:], _SSH_OPTIONS)[1]
+    except getopt.GetoptError:  # ssh reports it, unless it is a later version's option
+        return []
+
+
+class Prompts:
+    """The prompts of ``ssh``, which go through ``askpass`` if there is a terminal.
+
+    Attributes:
+        variables: The environment of the places' commands.
+    """
+
+    def __init__(self, directory: Path, installation: Installation) -> None:
+        self.variables: Final = dict(os.environ)
+        self._lock_file: Final = directory / PROMPT_FILE
+        if not _has_terminal() or os.environ.get("SSH_ASKPASS_REQUIRE"):  # the user may have chosen how to answer
+            return
+        self._lock_file.touch()
+        program = directory / "askpass"  # the variable cannot have arguments
+        command = shlex.join([*installation.build_command(_ASKPASS), str(self._lock_file)])
+        program.write_bytes(os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
+        program.chmod(0o700)
+        if os.access(program, os.X_OK):
+            self.variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+
+    def is_open(self) -> bool:
+        """Return whether a prompt is waiting for its answer."""
+        return is_held(self._lock_file)
+
+
+def _has_terminal() -> bool:
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR))
+    except OSError:
+        return False
+    return True

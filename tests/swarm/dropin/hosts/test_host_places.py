@@ -2,9 +2,8 @@
 
 import pytest
 
-from swarm.dropin.hosts.commands import build_command
 from swarm.dropin.hosts.places import Place, resolve_places
-from swarm.dropin.hosts.shell import QUEUE_GUARD
+from swarm.dropin.hosts.shell import QUEUE_GUARD, build_command
 from swarm.dropin.options import parse_options
 from swarm.errors import ConfigurationError
 
