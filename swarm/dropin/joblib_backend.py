@@ -22,7 +22,7 @@ from joblib.parallel import BatchedCalls, FallbackToBackend, LokyBackend, Multip
 from swarm.dropin.calls import ChunkReceiver, Series, add_cause, finish_future
 from swarm.dropin.core import Core
 from swarm.dropin.guest import own
-from swarm.dropin.guest.bindings import search_libraries
+from swarm.dropin.guest.hooks import search_libraries
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.loading import Reference
 from swarm.dropin.names import name_function

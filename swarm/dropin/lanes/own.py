@@ -16,7 +16,7 @@ from swarm.content.dropin_format import split_verdict
 from swarm.dropin.calls import Call, SharedChunk, index_parts
 from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
-from swarm.dropin.guest.bindings import search_libraries
+from swarm.dropin.guest.hooks import search_libraries
 from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, SharedCalls, Task, pickle_as_standard
 from swarm.dropin.lanes.base import Finish, Group, Outcome
 from swarm.dropin.lanes.processes import Done, ProcessLane
