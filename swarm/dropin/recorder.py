@@ -8,7 +8,6 @@ import os
 import sys
 import time
 from collections.abc import Callable, Collection, Sequence
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
 
@@ -77,7 +76,7 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
         causes = {name: function for name, function in _causes.items() if name not in _announced}
         edited = runs.history.edited - _shown - runs.history.list_restored()
         _shown.update(edited)
-        names = [*causes, *sorted(set(map(_show, edited)) - causes.keys() - _announced)]
+        names = [*causes, *sorted(set(map(show_path, edited)) - causes.keys() - _announced)]
         _announced.update(names)
         is_early = bool(names) and not is_final and (runs.expects_calls or _program.reused < _program.valid)
     if not names:
@@ -205,13 +204,13 @@ class Recorder:
         reads = () if attempt.task in self.runs.delivered else reads
         with LOCK:
             paths = self.runs.history.list_replaced_inputs(attempt.position, reads)
-        return next((_show(path) for path in paths if not is_script_or_log(path)), None)
+        return next((show_path(path) for path in paths if not is_script_or_log(path)), None)
 
     def warn_of_appends(self, attempts: Sequence[Attempt]) -> None:
         """Warn if a call that runs again has already appended to a file on this machine."""
         for attempt in attempts:
             for path in self.runs.local_tasks.list_kept_appends(attempt.task, STARTED_NS):
-                NOTICES.add(f"{_show(path)} may get some lines twice, because calls that appended to it run again.")
+                NOTICES.add(f"{show_path(path)} may get some lines twice, because calls that appended to it run again.")
 
     def _find_change(self, attempt: Attempt) -> str | None:
         local_tasks = self.runs.local_tasks
@@ -227,11 +226,7 @@ class Recorder:
                 is_script_or_log,
             )
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
-        return None if name is None else _show(name)
-
-
-def _show(name: bytes) -> str:
-    return show_path(Path(os.fsdecode(name)))
+        return None if name is None else show_path(name)
 
 
 def _finish() -> None:
@@ -260,12 +255,12 @@ def _list_unseen(runs: Runs) -> None:
         if _program.local_runs:
             shared = [root for roots in _program.trackers for root in roots]
             paths |= runs.list_unrecorded_changes(min(_program.local_runs), shared)
-        unread = set(map(_show, paths)).difference(_causes)
-        touched = set(map(_show, runs.local_tasks.touched))
+        unread = set(map(show_path, paths)).difference(_causes)
+        touched = set(map(show_path, runs.local_tasks.touched))
         if history.has_valid_command:
-            touched.update(map(_show, history.touched - history.edited))
+            touched.update(map(show_path, history.touched - history.edited))
         replaced = {
-            _show(path) for path in history.overwritten if history.has_valid_unknown and not is_script_or_log(path)
+            show_path(path) for path in history.overwritten if history.has_valid_unknown and not is_script_or_log(path)
         }
     for heading, names in (
         ("The previous run replaced these files after calls that may have read them:", replaced),
@@ -280,11 +275,11 @@ def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
     if _program.reused:
         _list_unseen(runs)
-        names = sorted(map(_show, runs.history.list_restored()))
+        names = sorted(map(show_path, runs.history.list_restored()))
         NOTICES.add_names("These outputs had changed, and reused calls have restored them", names[:10])
-    names = sorted(map(_show, runs.history.list_repeated_appends()))
+    names = sorted(map(show_path, runs.history.list_repeated_appends()))
     NOTICES.add_names("Calls of both runs appended to these files, so check them for duplicates", names[:10])
-    names = sorted(map(_show, runs.history.unconfirmed))
+    names = sorted(map(show_path, runs.history.unconfirmed))
     NOTICES.add_names("A run was killed during an append, so check these files for duplicate lines", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
         NOTICES.add(describe_repetition(min(_program.generators)))

@@ -1,10 +1,12 @@
 """Paths in messages."""
 
+import os
 from pathlib import Path
 
 __all__: list[str] = []
 
 
-def show_path(path: Path) -> str:
+def show_path(name: Path | str | bytes) -> str:
     """Return a path for a message. It is relative if it is below the working directory."""
+    path = Path(os.fsdecode(name))
     return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)

@@ -93,7 +93,7 @@ def measure_packages(packages: Sequence[Package]) -> int:
 
 def list_notices(installed: Installed, limit: int = _MAX_LISTED) -> Iterator[str]:
     """Yield what stays behind, and what is sent beside the packages."""
-    if paths := [show_path(Path(path)) for path in installed.list_left_out()]:
+    if paths := [show_path(path) for path in installed.list_left_out()]:
         yield format_list("These files stay here, because they belong to no package:", paths, limit)
     yield from describe_decisions(installed.decide_files())
     if names := sorted(installed.list_variables().keys() - {"PYTHONPATH"}):
@@ -115,7 +115,7 @@ def _check(installed: Installed, layout: Layout | None) -> None:
             raise ConfigurationError(f"a sandbox cannot have the installed packages at their path, {mount}")
         for path in own:
             if find_root(path, [mount]):
-                raise ConfigurationError(f"the installed packages in {mount} would hide {show_path(Path(path))}")
+                raise ConfigurationError(f"the installed packages in {mount} would hide {show_path(path)}")
 
 
 def _describe_needs(project: Project, parts: Sequence[_Packed]) -> Machine:

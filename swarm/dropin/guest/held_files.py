@@ -8,7 +8,6 @@ import logging
 import math
 import os
 import weakref
-from pathlib import Path
 from typing import Final
 
 from swarm.content.file_archive import digest_tail
@@ -74,7 +73,7 @@ class HeldFiles:
                 self._flush(file)
             elif version.changed_ns >= self._started_ns and not self._is_database(file):
                 # Some data may still be in memory, and a new process may empty the file after it has been checked.
-                return f"their process kept {show_path(Path(file.path))} open for writing"
+                return f"their process kept {show_path(file.path)} open for writing"
             written[name] = identify(name, math.inf)
             if file.is_appended:
                 self.tails[name] = (written[name].size_bytes, digest_tail(file.path, written[name].size_bytes))

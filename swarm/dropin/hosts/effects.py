@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -44,7 +43,7 @@ class Effects:
 
     def list_unfinished_files(self) -> list[str]:
         paths = {os.fsdecode(path) for paths in self._unfinished.values() for path in paths}
-        return sorted(show_path(Path(path)) for path in paths if not os.path.isdir(path))
+        return sorted(show_path(path) for path in paths if not os.path.isdir(path))
 
     def add(self, piece: bytes) -> None:
         self._buffer.extend(piece)

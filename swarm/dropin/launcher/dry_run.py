@@ -100,7 +100,7 @@ def _describe_paths(layout: Layout) -> Iterator[str]:
         yield "No files are shared. To share a directory, add --read PATH or --files PATH."
     for heading, paths in (("Calls may only read:", layout.read_only), ("Calls may read and write:", layout.writable)):
         if paths:
-            yield _list(heading, [show_path(Path(path)) for path in paths])
+            yield _list(heading, [show_path(path) for path in paths])
 
 
 def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
@@ -114,8 +114,8 @@ def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
         for path, stamp in sorted(listing.stamps.items())
         if stamp is not DIRECTORY and (path not in decisions or decisions[path].is_sent)
     }
-    lines = [f"{show_path(Path(path))} ({format_bytes(size_bytes)})" for path, size_bytes in sizes.items()]
-    lines += [f"{show_path(Path(path))} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
+    lines = [f"{show_path(path)} ({format_bytes(size_bytes)})" for path, size_bytes in sizes.items()]
+    lines += [f"{show_path(path)} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
     yield _list(f"{number_of(len(sizes), 'shared file', grouped=True)} ({format_bytes(sum(sizes.values()))}):", lines)
     code = set(project.files.values())
     others = {Path(path): decision for path, decision in decisions.items() if Path(path) not in code}

@@ -61,7 +61,7 @@ class Summary:
         """Record some paths, each with an optional reason."""
         lines = {}
         for path, reason in sorted(reasons.items()):
-            name = show_path(Path(path))
+            name = show_path(path)
             lines[path] = name if reason is None else f"{name}: {reason}"
         self._save(section, [line for path, line in lines.items() if self._lines[section].get(path) != line])
         self._lines[section].update(lines)

@@ -129,9 +129,8 @@ class Returned:
                 if changes := self._changes.pop(number, None):
                     self._apply(changes, author)
         except Conflict as exc:
-            name = escape_line(show_path(Path(exc.args[0])))
             raise SwarmError(
-                f"{function}() changed {name}, but that file has changed since the call's submission",
+                f"{function}() changed {_show(exc.args[0])}, but that file has changed since the call's submission",
                 hint=f"none of its changes were applied; its files are in\n  {_program.summary.show_directory()}\n"
                 "If neither you nor the program has saved it meanwhile, another call has.\n"
                 f"Let each call write its own file, or only append to one.\n{LOCAL_HINT}",
@@ -186,7 +185,7 @@ def _find_obstacle(changes: Changes) -> Obstacle | None:
         return reasons.REFUSED_FILE.about(_show(path), reason)._replace(remedy=_REMEDIES.get(reason, ""))
     if path := changes.find_conflict():
         if is_misspelled(path):
-            return reasons.describe_difference(Kind.SPELLING, show_path(Path(path)))
+            return reasons.describe_difference(Kind.SPELLING, show_path(path))
         return reasons.CHANGED_FILE.about(_show(path))
     for doubt, obstacle in _DOUBTS.items():
         if doubt in changes.doubts:
@@ -207,7 +206,7 @@ def _warn(doubt: Doubt, path: str) -> None:
 
 
 def _show(path: str) -> str:
-    return escape_line(show_path(Path(path)))
+    return escape_line(show_path(path))
 
 
 def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:

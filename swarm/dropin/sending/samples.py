@@ -128,7 +128,7 @@ class Sample:
         files = self._read_own_files(path for path in copies[0].files if all(path in one.files for one in copies))
 
         def combine(value: Outline, outlines: dict[str, Outline]) -> Container:
-            members = {"the result": value} | {show_path(Path(path)): outlines[path] for path in files}
+            members = {"the result": value} | {show_path(path): outlines[path] for path in files}
             return Container(members, "", is_record=True)
 
         runs = [Run(combine(one.value, one.files), one.took_s) for one in copies]
@@ -145,11 +145,11 @@ class Sample:
         paths = [copy.paths for copy in self._copies]
         if max(map(len, paths)) < len(self._written) // self._group_size:
             path = min(self._written - paths[0])
-            return Difference(_OUTPUT, show_path(Path(path)), _MISSING)
+            return Difference(_OUTPUT, show_path(path), _MISSING)
         if len(paths[0]) > len(self._written):
             for path in sorted(set.intersection(*paths) - self._written):
                 if self._is_unwritten(path):
-                    return Difference(_OUTPUT, _MISSING, show_path(Path(path)))
+                    return Difference(_OUTPUT, _MISSING, show_path(path))
         return None
 
     def _is_unwritten(self, path: str) -> bool:
