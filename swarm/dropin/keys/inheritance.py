@@ -181,7 +181,7 @@ class Inheritance:
 
     def _get_effects(self, function: _Function) -> Effects:
         if function.effects is None:
-            function.effects = Effects(self._program.state.called[function.key])
+            function.effects = Effects(self._program.state.called[function.key], function.objects)
         return function.effects
 
     def _find_sources(self, effects: Mapping[_Function, Effects]) -> None:

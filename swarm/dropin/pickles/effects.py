@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
@@ -25,6 +25,8 @@ _METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)
 class Effects:
     """The effects of a function, including those of the program's functions and classes that it names.
 
+    It may also call the functions among the objects that are ``passed`` to it.
+
     Attributes:
         read: The program's globals that it uses, apart from definitions.
         assigned: Those that it binds.
@@ -36,7 +38,7 @@ class Effects:
         libraries: The other modules that they name, or whose objects they name.
     """
 
-    def __init__(self, function: object) -> None:
+    def __init__(self, function: object, passed: Iterable[object] = ()) -> None:
         self.read: Final[set[Global]] = set()
         self.assigned: Final[set[Global]] = set()
         self.changed: Final[set[Global]] = set()
@@ -46,7 +48,7 @@ class Effects:
         self.libraries: Final[set[str]] = set()
         self._add_library(function)
         self.has_seed = getattr(function, "__name__", None) in _SEEDING
-        pending = list(list_functions(function))
+        pending = [*list_functions(function), *(one for one in passed if type(one) is FunctionType)]
         while pending:
             function = pending.pop()
             if function not in self.functions and is_own(function.__globals__.get("__name__", "")):
