@@ -41,6 +41,7 @@ __all__: list[str] = []
 #: Returns what ``__reduce__`` would, or None to pickle a value as usual.
 Reducer = Callable[[Any], Any]
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
+_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getnewargs_ex__", "__getnewargs__", "__getstate__", "__setstate__")
 _CACHED_FUNCTION: Final = type(functools.cache(len))
 #: Positions among the arguments of ``CodeType``.
 _CONSTANTS_INDEX: Final = 7
@@ -405,6 +406,13 @@ def pickle_alone(function: Callable[..., object], args: tuple[object, ...]) -> b
     pickler = Pickler({})
     pickler.fast = True
     return pickler.dumps((function, args))
+
+
+@functools.lru_cache(maxsize=1024)
+def list_hooks(kind: Any) -> list[FunctionType]:
+    """Return the methods that pickle or load the instances of a class, and that are written in Python."""
+    hooks = [getattr(kind, name, None) for name in _HOOKS if not issubclass(kind, type)]
+    return [hook for hook in hooks if type(hook) is FunctionType]
 
 
 def is_definition(value: object) -> bool:

@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 
 from swarm.content.dropin_format import CHANGED, UNCHANGED
 from swarm.content.scalars import SCALAR_TYPES
-from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
+from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, list_hooks
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, ForkFailed, call_in_fork
 from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
@@ -34,6 +34,7 @@ from swarm.dropin.guest.replies import load_reply
 from swarm.dropin.guest.shared_objects import is_unchanged
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
+from swarm.functions.wrappers import is_library
 
 __all__: list[str] = []
 
@@ -176,7 +177,12 @@ class _Pickle:
 class _NamingPickler(pickle.Pickler):
     """A pickler for loky's processes, which have only copies of the main module's classes and functions."""
 
+    may_run_hooks = True
+
     def reducer_override(self, value: Any) -> Any:
+        kind: Any = type(value)
+        if not (self.may_run_hooks or all(is_library(hook.__code__.co_filename) for hook in list_hooks(kind))):
+            raise pickle.PicklingError
         if is_definition(value) and value.__module__ == MAIN and "<" not in value.__qualname__:
             return pkgutil.resolve_name, (f"{MAIN}:{value.__qualname__}",)
         return NotImplemented
@@ -229,7 +235,7 @@ def run(task: Task) -> object:
     """Run a task in one of loky's processes, which pickles the reply itself."""
     add_backend_name()
     try:
-        return _run(task, _pickle_by_name)[0]
+        return _run(task, _pickle_beside_loky)[0]
     except Exception as exc:
         if isinstance(exc, pickle.PicklingError):
             vars(exc)[FROM_CALL] = True
@@ -465,9 +471,19 @@ def _pickle_in_fork(pickle_values: Callable[[list[Any]], bytes], values: list[An
     return bytes(call_in_fork(functools.partial(pickle_values, values), DIGEST_LIMITS))
 
 
-def _pickle_by_name(values: object) -> bytes:
+def _pickle_beside_loky(values: list[Any]) -> bytes:
+    """Pickle values for the journal. loky pickles them too, and the program's hooks must run only once."""
+    try:
+        return _pickle_by_name(values, may_run_hooks=False)
+    except pickle.PicklingError:
+        return _pickle_in_fork(_pickle_by_name, values)
+
+
+def _pickle_by_name(values: object, *, may_run_hooks: bool = True) -> bytes:
     buffer = io.BytesIO()
-    _NamingPickler(buffer, pickle.HIGHEST_PROTOCOL).dump(values)
+    pickler = _NamingPickler(buffer, pickle.HIGHEST_PROTOCOL)
+    pickler.may_run_hooks = may_run_hooks
+    pickler.dump(values)
     return buffer.getvalue()
 
 

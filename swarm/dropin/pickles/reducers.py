@@ -9,16 +9,14 @@ import pickle
 import sys
 import threading
 from multiprocessing.reduction import ForkingPickler
-from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from swarm.dropin.encoding.pickling import Pickler, Reducer, reduce_for_loky, reduce_for_multiprocessing
+from swarm.dropin.encoding.pickling import Pickler, Reducer, list_hooks, reduce_for_loky, reduce_for_multiprocessing
 from swarm.dropin.pickles.snapshot import is_own
 
 __all__: list[str] = []
 
 _REDUCERS: Final[dict[type, Reducer]] = ForkingPickler._extra_reducers  # type: ignore[attr-defined]
-_HOOKS: Final = ("__reduce_ex__", "__reduce__", "__getnewargs_ex__", "__getnewargs__", "__getstate__", "__setstate__")
 #: The positions of the iterators in what ``__reduce__`` returns.
 _ITERATORS: Final = (3, 4)
 
@@ -109,8 +107,7 @@ def _locate_hooks(kind: type, registered: Reducer | None) -> set[str]:
     """Return the modules of a class's registered reducer, or of those of its hooks that are written in Python."""
     if registered is not None:
         return {str(getattr(registered, "__module__", None))}
-    hooks = [getattr(kind, name, None) for name in _HOOKS if not issubclass(kind, type)]
-    return {hook.__module__ for hook in hooks if type(hook) is FunctionType}
+    return {hook.__module__ for hook in list_hooks(kind)}
 
 
 def _reduce(value: object) -> Any:

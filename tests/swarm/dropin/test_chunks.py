@@ -32,6 +32,11 @@ class Counted:
     def add(self, _item):
         self.number += 100
         return self.number
+class Result:
+    count = 0
+    def __reduce__(self):
+        self.count += 1
+        return int, (self.count,)
 def read(counted, *_):
     return counted.number
 def subtract(signal, i):
@@ -61,6 +66,7 @@ with multiprocessing.Manager() as manager, multiprocessing.Pool(2) as pool:
 with concurrent.futures.ProcessPoolExecutor(2) as executor:
     found["executor"] = [list(executor.map(counted.add, range(20), chunksize=size)) for size in (1, 3)]
 found["joblib"] = joblib.Parallel(2, batch_size=1)(joblib.delayed(read)(counted) for _ in range(6))
+found["results"] = joblib.Parallel(2)(joblib.delayed(Result)() for _ in range(4))
 print(json.dumps([found, Counted.count]))
 """
 RESUMED = """
