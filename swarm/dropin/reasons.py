@@ -74,50 +74,82 @@ class NeedsThisMachine(Exception):
         return self.obstacle.cause
 
 
+_RETURN_IT: Final = "To let workers help, exchange data only through arguments and results."
+_PASS_IT: Final = "Pass the value as an argument."
+_SET_IT: Final = "Set it in the pool's initializer."
+_READ_SECRET: Final = "Let calls read it from a variable, and send that with --env NAME."
+_MOVE_CLASS: Final = "Move the class into a module."
+
 # What the program uses. These are found before a call is sent.
-DISK_CACHE: Final = Obstacle(USED, "a joblib.Memory cache")
-PIPE: Final = Obstacle(USED, "a pipe")
-MANAGER: Final = Obstacle(USED, "a manager")
-QUEUE: Final = Obstacle(USED, "a queue")
-LOCK: Final = Obstacle(USED, "a lock")
-SHARED_MEMORY: Final = Obstacle(USED, "shared memory")
-OPEN_FILE: Final = Obstacle(USED, "an open file or socket")
-PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})")
-OWN_SOURCE: Final = Obstacle(USED, "inspect.getsource(), but workers lack the source of the main module")
-PROCESS_NAME: Final = Obstacle(USED, "multiprocess.current_process(), which is the same in all processes of workers")
-EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})")
-UNSENT_MODULE: Final = Obstacle(USED, "a module that is not sent ({})")
+DISK_CACHE: Final = Obstacle(USED, "a joblib.Memory cache", "Use the cache in the program, outside the calls.")
+PIPE: Final = Obstacle(USED, "a pipe", _RETURN_IT)
+MANAGER: Final = Obstacle(USED, "a manager", _RETURN_IT)
+QUEUE: Final = Obstacle(USED, "a queue", _RETURN_IT)
+LOCK: Final = Obstacle(USED, "a lock", _RETURN_IT)
+SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _RETURN_IT)
+OPEN_FILE: Final = Obstacle(USED, "an open file or socket", "Open it in the call.")
+PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})", "Run the program without it.")
+OWN_SOURCE: Final = Obstacle(
+    USED,
+    "inspect.getsource(), but workers lack the source of the main module",
+    "Move the inspected code into a module.",
+)
+PROCESS_NAME: Final = Obstacle(
+    USED,
+    "multiprocess.current_process(), which is the same in all processes of workers",
+    "Pass each call a number instead.",
+)
+EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})", "Start the program again.")
+UNSENT_MODULE: Final = Obstacle(
+    USED, "a module that is not sent ({})", "To see what is sent, use: swarm python --dry-run"
+)
 UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
-SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})")
-ARRAY_VIEW: Final = Obstacle(USED, "an array that calls change, and that shares its memory with another global ({})")
-DIVERGING_GLOBAL: Final = Obstacle(USED, "a global that new interpreters may have with another value ({})")
-ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})")
-CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})")
-SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})")
-UNPICKLABLE_GLOBAL: Final = Obstacle(USED, "a global that cannot be pickled ({})")
-REDEFINED_CLASS: Final = Obstacle(USED, "a global that cannot be pickled, and refers to a class of earlier calls ({})")
+SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _PASS_IT)
+ARRAY_VIEW: Final = Obstacle(
+    USED,
+    "an array that calls change, and that shares its memory with another global ({})",
+    "Take the view in the call.",
+)
+DIVERGING_GLOBAL: Final = Obstacle(USED, "a global that new interpreters may have with another value ({})", _PASS_IT)
+ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})", _SET_IT)
+CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})", _PASS_IT)
+SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})", _READ_SECRET)
+UNPICKLABLE_GLOBAL: Final = Obstacle(
+    USED, "a global that cannot be pickled ({})", "Create it in the pool's initializer."
+)
+REDEFINED_CLASS: Final = Obstacle(
+    USED, "a global that cannot be pickled, and refers to a class of earlier calls ({})", _MOVE_CLASS
+)
 FREED_DEFINITION: Final = Obstacle(USED, "a function or class that the program has deleted since the pool was created")
 FAILED_PICKLING: Final = Obstacle(
     USED,
     "a value whose pickling crashes, hangs or needs too much memory",
     "To let workers help, create it in the pool's initializer.",
 )
-UNPICKLABLE_INITIALIZER: Final = Obstacle(USED, "an initializer that cannot be pickled ({})")
-CLASS_HOOK: Final = Obstacle(USED, "a class of the main module with its own metaclass or __init_subclass__")
+UNPICKLABLE_INITIALIZER: Final = Obstacle(
+    USED, "an initializer that cannot be pickled ({})", "Let the initializer create such objects itself."
+)
+CLASS_HOOK: Final = Obstacle(
+    USED, "a class of the main module with its own metaclass or __init_subclass__", _MOVE_CLASS
+)
 LIBRARY_CLASS: Final = Obstacle(
     USED,
     "a class of the main module that a library builds or registers ({0})",
     "To let workers help, move {0} to a module, and import it from there.",
 )
-UNCOPIED_ENUM: Final = Obstacle(USED, "an enum whose members cannot be copied ({})")
-REDUCER: Final = Obstacle(USED, "a reducer that is registered with ForkingPickler ({})")
-SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})")
-LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})")
-UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})")
-DIVERGING_SETTING: Final = Obstacle(USED, "a setting that new interpreters may have with another value ({})")
-UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})")
-SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})")
-REGISTRATION: Final = Obstacle(USED, "a registration that cannot be sent ({})")
+UNCOPIED_ENUM: Final = Obstacle(USED, "an enum whose members cannot be copied ({})", _MOVE_CLASS)
+REDUCER: Final = Obstacle(
+    USED, "a reducer that is registered with ForkingPickler ({})", "Give the class a __reduce__ method instead."
+)
+SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})", _SET_IT)
+LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})", _SET_IT)
+UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})", _SET_IT)
+DIVERGING_SETTING: Final = Obstacle(USED, "a setting that new interpreters may have with another value ({})", _SET_IT)
+UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})", _SET_IT)
+SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})", _READ_SECRET)
+REGISTRATION: Final = Obstacle(
+    USED, "a registration that cannot be sent ({})", "Register it in the pool's initializer."
+)
 
 # What the pool or its swarm is.
 UNSENDABLE: Final = Obstacle("unsendable", "workers cannot help:\n\t{}")
@@ -126,11 +158,13 @@ MISSING_PYTHON: Final = Obstacle(
     "no worker can get Python {}",
     "To let workers help, their owners can run 'uv python install {}', and restart them.",
 )
-POOL_SUBCLASS: Final = Obstacle("pool", "{} is a subclass of {}")
-START_METHOD: Final = Obstacle("pool", "it starts its processes with {}")
-DILL_SETTING: Final = Obstacle("pool", "it uses dill's setting {}")
-LOKY_REDUCERS: Final = Obstacle("pool", "it has its own reducers")
-LOKY_INITIALIZER: Final = Obstacle("pool", "it has an initializer")
+POOL_SUBCLASS: Final = Obstacle("pool", "{} is a subclass of {}", "Use the library's own class.")
+START_METHOD: Final = Obstacle("pool", "it starts its processes with {}", "Use its default start method.")
+DILL_SETTING: Final = Obstacle("pool", "it uses dill's setting {}", "Keep that setting's default.")
+LOKY_REDUCERS: Final = Obstacle("pool", "it has its own reducers", "Give the classes __reduce__ methods instead.")
+LOKY_INITIALIZER: Final = Obstacle(
+    "pool", "it has an initializer", "Use concurrent.futures.ProcessPoolExecutor instead."
+)
 NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with-local or --on")
 
 # What a worker's attempt has lacked. See also ``describe_difference``.
@@ -141,10 +175,14 @@ WITHHELD_VARIABLE: Final = Obstacle("withheld", "it needs the variable {}", VARI
 LIBRARY_CACHE: Final = Obstacle(
     Kind.CACHE, "it looked for files in a cache that only this machine has:\n  {0}", "To share it, use:\n  {1} …"
 )
-MISSING_MODULE: Final = Obstacle(Kind.MODULE, "a worker lacks one of its modules:\n\t{}")
+MISSING_MODULE: Final = Obstacle(
+    Kind.MODULE, "a worker lacks one of its modules:\n\t{}", "Import it by name in the function."
+)
 MISSING_PACKAGE: Final = Obstacle("package", "it uses {}, which workers cannot install", is_final=True)
 PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks")
-NO_ROOM: Final = Obstacle("room", "no worker has room for it:\n\t{}")
+NO_ROOM: Final = Obstacle(
+    "room", "no worker has room for it:\n\t{}", "Share fewer files, or raise the workers' --max-disk."
+)
 FAILED_SETUP: Final = Obstacle("setup", "a worker could not set it up:\n\t{}", is_final=True)
 WORKER_ERROR: Final = Obstacle("error", "it failed on a worker:\n\t{}")
 UNCONFIRMED_ERROR: Final = Obstacle(
@@ -197,7 +235,12 @@ CHANGED_FILE: Final = Obstacle(
     is_conflict=True,
     spoils_others=True,
 )
-UPDATED_FILE: Final = Obstacle("files", "it updates a file that a call here may be updating:\n  {}", is_conflict=True)
+UPDATED_FILE: Final = Obstacle(
+    "files",
+    "it updates a file that a call here may be updating:\n  {}",
+    "Let each call write its own file.",
+    is_conflict=True,
+)
 
 
 def describe_difference(kind: Kind, name: str) -> Obstacle:

@@ -61,7 +61,7 @@ class Router:
         """Stop the sending of globals with which workers could give other results. If calls cannot move, only warn."""
         if self.placement.falls_back:
             raise NeedsThisMachine(obstacle)
-        self.add_caveat(f"the pool uses {obstacle.cause}.")
+        self.add_caveat(f"the pool uses {obstacle.cause}.", obstacle.remedy)
 
     def add_caveat(self, difference: str, remedy: str = "") -> None:
         """Warn of a difference that matters only if a worker's result counts. All calls may yet run here."""
