@@ -26,7 +26,7 @@ from swarm.dropin.calls import ChunkReceiver, Receiver, Series, add_cause
 from swarm.dropin.core import Core
 from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.guest.own import Chunk
+from swarm.dropin.guest.own import FROM_VALUES, Chunk
 from swarm.dropin.options import parse_options
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
@@ -245,7 +245,7 @@ class Pool(multiprocessing.pool.Pool):
         key, index, function, args, kwargs = task
         if (starred := _unwrap_pathos(function)) is not None:
             function, args = starred, args[0]
-        finish = functools.partial(self._finish, key, index)
+        finish = functools.partial(self._finish, key, index, function)
         if function is self._module._helper_reraises_exception:  # the input's iterator has failed
             finish(False, args[0])
         elif function is self._module.mapstar or function is self._module.starmapstar:
@@ -257,7 +257,10 @@ class Pool(multiprocessing.pool.Pool):
         elif not self._core.shortcut.submit((function, args, kwargs), finish):
             self._core.submit(Chunk([(function, args, kwargs)]), Receiver(lambda _, *outcome: finish(*outcome)), series)
 
-    def _finish(self, key: int, index: int, is_success: bool, value: Any) -> None:
+    def _finish(self, key: int, index: int, function: object, is_success: bool, value: Any) -> None:
+        is_unpicklable = not is_success and vars(value).pop(FROM_VALUES, False)
+        if is_unpicklable and function not in (self._module.mapstar, self._module.starmapstar):
+            value.value = value.value[1:-1]  # the result of a single call is not in a list
         if not is_success and isinstance(value, SystemExit):  # it would end the program as if that had succeeded
             value = add_cause(BrokenProcessPool(f"a call raised {value!r}"), value)
         if not is_success and isinstance(value.__cause__, _RemoteTraceback):

@@ -133,6 +133,18 @@ def test_programs_can_watch_the_backlog(user):
         """)
 
 
+def test_a_result_that_cannot_be_pickled_has_the_standard_message(user):
+    user.compare("""
+        import multiprocessing
+        class Handle(int):
+            def __reduce_ex__(self, _):
+                raise TypeError
+        with multiprocessing.Pool(1) as pool:
+            for submit in (pool.apply_async, pool.map_async):
+                submit(Handle, [1], error_callback=print).wait()
+        """)
+
+
 def test_a_blocked_imap_does_not_stop_other_maps(user):
     done = user.run("""
         import multiprocessing, queue

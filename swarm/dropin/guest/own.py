@@ -53,6 +53,8 @@ _MAX_SAVED_BYTES_PER_S: Final = 200_000_000
 _MIN_SAVED_BYTES: Final = 1_000_000
 #: Only resuming needs the verdict on a chunk's last group, so that is checked only after this share of its limit.
 _CHECK_SHARE: Final = 0.2
+#: The attribute that marks a ``MaybeEncodingError`` as describing the list of a task's values.
+FROM_VALUES: Final = "_swarm_from_values"
 #: Each failure to start delays the next attempt by this much more.
 _RETRY_S: Final = 0.1
 #: Values of these types need no special pickler.
@@ -463,7 +465,9 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
         with contextlib.suppress(Exception):
             return dumps(values)
         if setup.is_pool:
-            raise multiprocessing.pool.MaybeEncodingError(exc, values) from None  # type: ignore[attr-defined]
+            error = multiprocessing.pool.MaybeEncodingError(exc, values)  # type: ignore[attr-defined]
+            vars(error)[FROM_VALUES] = type(values) is list
+            raise error from None
         raise
 
 
