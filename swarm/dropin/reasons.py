@@ -74,19 +74,19 @@ class NeedsThisMachine(Exception):
         return self.obstacle.cause
 
 
-_RETURN_IT: Final = "To let workers help, exchange data only through arguments and results."
-_PASS_IT: Final = "Pass the value as an argument."
-_SET_IT: Final = "Set it in the pool's initializer."
-_READ_SECRET: Final = "Let calls read it from a variable, and send that with --env NAME."
+_USE_RESULTS: Final = "To let workers help, exchange data only through arguments and results."
+_USE_ARGUMENT: Final = "Pass the value as an argument."
+_USE_INITIALIZER: Final = "Set it in the pool's initializer."
+_USE_VARIABLE: Final = "Let calls read it from a variable, and send that with --env NAME."
 _MOVE_CLASS: Final = "Move the class into a module."
 
 # What the program uses. These are found before a call is sent.
 DISK_CACHE: Final = Obstacle(USED, "a joblib.Memory cache", "Use the cache in the program, outside the calls.")
-PIPE: Final = Obstacle(USED, "a pipe", _RETURN_IT)
-MANAGER: Final = Obstacle(USED, "a manager", _RETURN_IT)
-QUEUE: Final = Obstacle(USED, "a queue", _RETURN_IT)
-LOCK: Final = Obstacle(USED, "a lock", _RETURN_IT)
-SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _RETURN_IT)
+PIPE: Final = Obstacle(USED, "a pipe", _USE_RESULTS)
+MANAGER: Final = Obstacle(USED, "a manager", _USE_RESULTS)
+QUEUE: Final = Obstacle(USED, "a queue", _USE_RESULTS)
+LOCK: Final = Obstacle(USED, "a lock", _USE_RESULTS)
+SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _USE_RESULTS)
 OPEN_FILE: Final = Obstacle(USED, "an open file or socket", "Open it in the call.")
 PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})", "Run the program without it.")
 OWN_SOURCE: Final = Obstacle(
@@ -104,16 +104,18 @@ UNSENT_MODULE: Final = Obstacle(
     USED, "a module that is not sent ({})", "To see what is sent, use: swarm python --dry-run"
 )
 UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
-SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _PASS_IT)
+SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _USE_ARGUMENT)
 ARRAY_VIEW: Final = Obstacle(
     USED,
     "an array that calls change, and that shares its memory with another global ({})",
     "Take the view in the call.",
 )
-DIVERGING_GLOBAL: Final = Obstacle(USED, "a global that new interpreters may have with another value ({})", _PASS_IT)
-ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})", _SET_IT)
-CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})", _PASS_IT)
-SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})", _READ_SECRET)
+DIVERGING_GLOBAL: Final = Obstacle(
+    USED, "a global that new interpreters may have with another value ({})", _USE_ARGUMENT
+)
+ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})", _USE_INITIALIZER)
+CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})", _USE_ARGUMENT)
+SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})", _USE_VARIABLE)
 UNPICKLABLE_GLOBAL: Final = Obstacle(
     USED, "a global that cannot be pickled ({})", "Create it in the pool's initializer."
 )
@@ -141,12 +143,14 @@ UNCOPIED_ENUM: Final = Obstacle(USED, "an enum whose members cannot be copied ({
 REDUCER: Final = Obstacle(
     USED, "a reducer that is registered with ForkingPickler ({})", "Give the class a __reduce__ method instead."
 )
-SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})", _SET_IT)
-LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})", _SET_IT)
-UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})", _SET_IT)
-DIVERGING_SETTING: Final = Obstacle(USED, "a setting that new interpreters may have with another value ({})", _SET_IT)
-UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})", _SET_IT)
-SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})", _READ_SECRET)
+SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})", _USE_INITIALIZER)
+LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})", _USE_INITIALIZER)
+UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})", _USE_INITIALIZER)
+DIVERGING_SETTING: Final = Obstacle(
+    USED, "a setting that new interpreters may have with another value ({})", _USE_INITIALIZER
+)
+UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})", _USE_INITIALIZER)
+SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})", _USE_VARIABLE)
 REGISTRATION: Final = Obstacle(
     USED, "a registration that cannot be sent ({})", "Register it in the pool's initializer."
 )
