@@ -37,7 +37,7 @@ logging.getLogger(__name__).setLevel(logging.ERROR)
 """,
 }
 PROGRAM = """
-import json, logging, multiprocessing, os, subprocess, sys, warnings
+import json, logging, multiprocessing, operator, os, subprocess, sys, warnings
 sys.path.append(sys.path[0] + "/site-packages")
 import physics
 {idle}
@@ -79,7 +79,7 @@ physics.set_precision({setter})
 warnings.simplefilter({filter!r})
 logging.basicConfig(level={level})
 with multiprocessing.get_context("fork").Pool(1, start, [{initializer!r}]) as pool:
-    pool.apply(set_up, [{earlier_call}])
+    pool.apply(operator.call, [set_up, {earlier_call}])
     pool.apply(weigh, [{earlier_constant}])
     pool.apply(physics.set_steps, [{earlier_setter}])
     pool.apply(be_strict, [{earlier_filter!r}])

@@ -147,11 +147,7 @@ class Imitation:
             effects = Effects(function)
             unseeded = [] if effects.has_seed or initializer.has_seed else sorted(effects.draws & seeded)
             if self._pool.processes.max_workers == 1:
-                kept = [*map(str, sorted(effects.assigned | effects.changed)), *unseeded]
-                if initializer.has_seed and not effects.has_seed:
-                    kept.append("a random generator")
-                if kept:
-                    self._refuse(reasons.SINGLE_PROCESS.about(kept[0]))
+                self._check_single_process(function, initializer, unseeded)
             else:
                 self._check_reads(name, effects, earlier)
                 for module in unseeded:
@@ -162,6 +158,15 @@ class Imitation:
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
+
+    def _check_single_process(self, function: object, initializer: Effects, unseeded: list[str]) -> None:
+        reachable = {one for one in self._state.values.values() if type(one) is FunctionType}
+        effects = Effects(function, reachable - initializer.functions)  # the arguments may be functions
+        kept = [*map(str, sorted(effects.assigned | effects.changed)), *unseeded]
+        if initializer.has_seed and not effects.has_seed:
+            kept.append("a random generator")
+        if kept:
+            self._refuse(reasons.SINGLE_PROCESS.about(kept[0]))
 
     def _check_views(self, effects: Effects) -> None:
         """Check for an array that calls change, and that shares its memory with another global. Copies would not."""

@@ -5,6 +5,7 @@ import enum
 import inspect
 import mimetypes
 import multiprocessing
+import operator
 from multiprocessing.reduction import ForkingPickler
 
 from _pace import ITEMS, pause
@@ -68,7 +69,7 @@ for function in (guess_type, split, encode, measure):
 with multiprocessing.Pool(2) as pool:
     print(set(pool.map(read_source, [Reading() for _ in ITEMS])))
 with multiprocessing.Pool(1) as pool:
-    print([pool.apply(count, (item,)) for item in ITEMS])
+    print([pool.apply(operator.call, (count, item)) for item in ITEMS])
 with multiprocessing.Pool(2, maxtasksperchild=1) as pool:
     STATE.append(0)
     print(pool.map(count, ITEMS, chunksize=1)[-1])
