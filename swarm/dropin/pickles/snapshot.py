@@ -132,14 +132,14 @@ class Snapshot:
         found = {mark: self._values.get(mark[0]) for mark in reading.definitions}
         missing = {mark for mark, one in found.items() if one is None}
         # Arrays hide their objects from the collector, but searching the whole heap is slow.
-        for one in itertools.chain(list_referents(value), _list_heap()):
-            if not missing:
-                break
+        candidates = itertools.chain(list_referents(value), _list_all_definitions())
+        while missing:
+            one = next(candidates, self)
+            if one is self:
+                raise NeedsThisMachine(reasons.FREED_DEFINITION)
             if _mark(one) in missing:
                 found[_mark(one)] = one
                 missing.remove(_mark(one))
-        if missing:
-            raise NeedsThisMachine(reasons.FREED_DEFINITION)
         for one in found.values():
             if issubclass(type(one), type):
                 track_class(one)
@@ -229,8 +229,8 @@ def _mark(value: Any) -> tuple[int, int]:
     return id(value), hash(value.__code__) if type(value) is FunctionType else id(type(value))
 
 
-def _list_heap() -> Iterator[object]:
-    yield from gc.get_objects()
+def _list_all_definitions() -> Iterator[object]:
+    yield from list(filter(is_definition, gc.get_objects()))  # the whole list would form a cycle with this generator
 
 
 def list_referents(value: object) -> Iterator[object]:
