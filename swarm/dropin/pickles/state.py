@@ -13,6 +13,7 @@ import copy
 import dis
 import enum
 import functools
+import gc
 import importlib.util
 import io
 import os
@@ -750,6 +751,10 @@ def _list_imports(code: CodeType, namespace: Mapping[str, Any]) -> Iterator[str]
 def _find_main_line() -> int:
     """Return the line of the main module that is running."""
     # A variable with this frame would form a cycle, which would keep the pool and its processes alive.
+    collects_garbage = gc.isenabled()
+    gc.disable()  # Python 3.11 can deadlock if it collects garbage during the next call
     stack = traceback.walk_stack(sys._current_frames().get(threading.main_thread().ident or 0))
+    if collects_garbage:
+        gc.enable()
     lines = [line for one, line in stack if one.f_globals is vars(sys.modules[MAIN])]
     return lines[-1] if lines else 0
