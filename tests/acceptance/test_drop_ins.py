@@ -96,11 +96,15 @@ def test_calls_see_the_program_as_after_a_fork(caller):
 def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
     messages, functions = caller.compare("-m", "sharing")
     assert functions == {"sharing.add_squares"}
+    remedy = "To let workers help, exchange data only through arguments and results."
     assert messages.splitlines() == [
         "sharing.count() runs on this machine, because its pool uses shared memory",
         "(COUNTER).",
+        remedy,
         "sharing.announce() runs on this machine, because its pool uses a queue.",
+        remedy,
         "sharing.append() runs on this machine, because its pool uses a manager.",
+        remedy,
     ]
 
 
