@@ -199,7 +199,7 @@ def test_the_summary_counts_both_lanes(caller, monkeypatch):
         pytest.param("spawn", "LIMITS.insert(0, 2)", "", id="main block"),
     ],
 )
-def test_a_value_that_the_own_lane_does_not_have_keeps_the_calls_here(caller, method, before, after):
+def test_workers_never_get_a_value_that_the_own_lane_does_not_have(caller, method, before, after):
     source = f"""{START}
 LIMITS = [1]
 def start(arguments):
@@ -215,18 +215,18 @@ def main():
     pool.apply(int)
     {after}
     values = set()
-    {UNTIL_CLOSED}
+    pools = sys.modules["swarm.dropin.counts"].POOLS
+    while not (pools.applied or pools.staying):
         values.update(pool.map(read, range(30)))
-    print(values.union(pool.map(read, range(30))))
+    print(values, bool(pools.applied))
 if __name__ == "__main__":
     main()
 """
     write_files(caller.home, {"changing.py": source})
-    process = caller.start("timeout", str(TEST_TIMEOUT_S), SWARM, "python", "--with-local", "changing.py")
-    # The pool compares the values only once it has reached the workers, which can take long.
-    assert any("read() runs on this machine, because" in line for line in process.stderr)
-    output, messages = process.communicate(timeout=TEST_TIMEOUT_S)
-    assert output == "{1}\n", messages
+    done = caller.run(SWARM, "python", "--with-local", "changing.py")
+    # A fork keeps the earlier value for workers. That of a new interpreter is unknown.
+    assert done.stdout == f"{{1}} {method == 'fork'}\n", done.stderr
+    assert ("new interpreters may have" in " ".join(done.stderr.split())) == (method == "spawn")
 
 
 #: The statements of a call, and the difference that the pool must name. Only this machine has the process group.
