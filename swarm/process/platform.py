@@ -41,6 +41,7 @@ _CORE_VARIABLES: Final = ("NSLOTS", "NCPUS", "LSB_DJOB_NUMPROC")
 #: The unit of Slurm's variables for memory.
 _MIB: Final = 1024 * 1024
 _PF_FORKNOEXEC: Final = 0x40
+_SHARED_MAPPING: Final = re.compile(rb" rw-s [^/\n]*(/.*)")
 _MACOS_PATH_BYTES: Final = 1024
 #: A recorder of files replaces the functions in modules' namespaces with slower wrappers, but not this one.
 _open_for_reading: Final = functools.partial(os.open, flags=os.O_RDONLY)
@@ -455,7 +456,7 @@ def list_shared_mappings() -> frozenset[str]:
 def _read_shared_mappings(_pages: int) -> frozenset[str]:
     """Read the table, which takes about a millisecond. The size of all but the private data is the cache's key."""
     table = Path("/proc/self/maps").read_bytes()
-    return frozenset(map(os.fsdecode, re.findall(rb" rw-s [^/\n]*(/.*)", table)))
+    return frozenset(map(os.fsdecode, _SHARED_MAPPING.findall(table)))
 
 
 def _read_fields(path: str) -> list[bytes]:

@@ -30,6 +30,7 @@ from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.recorder import Recorder
 from swarm.dropin.resuming.records import OWN_PREFIX, TaskKey
 from swarm.pool.processes import Processes
+from swarm.process.platform import count_pending_c_output
 
 __all__: list[str] = []
 
@@ -70,7 +71,9 @@ class OwnLane(ProcessLane):
         #: The names of the main module that the processes have, or None if they do not import it.
         self._inherited: frozenset[str] | None = None
         if processes.is_fork:
+            # Otherwise, each process would repeat this work when it starts to record.
             search_libraries()
+            count_pending_c_output()
             self._inherited = frozenset(first.state.list_main_names())
         elif not processes.is_loky and _can_import_main(processes, first):
             self._inherited = read_script().names
