@@ -141,6 +141,9 @@ def _serve(link: socket.socket, subject: object) -> NoReturn:
 def _detach(link: socket.socket) -> None:
     """Keep this process from running the program's finalisers and handlers, and from using its files and pipes."""
     gc.freeze()
+    for number in signal.Signals:
+        if callable(signal.getsignal(number)):  # a batch system may ask every process to save a checkpoint
+            signal.signal(number, signal.SIG_IGN)
     for number in (signal.SIGALRM, signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
