@@ -12,12 +12,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from rendezvous.private_directories import delete_unneeded, note_journal, reserve_directory
 from swarm.dropin.hosts.hub import Hub
 from swarm.dropin.hosts.link import Socket
 from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
+from swarm.process.private_directories import delete_unneeded, note_journal, reserve_directory
 
 if TYPE_CHECKING:
     from rendezvous.private_root import HostsApi

@@ -23,7 +23,7 @@ from swarm.dropin.resuming.records import (
     read_records,
 )
 from swarm.pool.log import POOL_LOG
-from swarm.process import retention
+from swarm.process import private_directories, retention
 from swarm.process.retention import UNFINISHED
 
 __all__: list[str] = []
@@ -158,7 +158,9 @@ class Journal:
         with contextlib.suppress(OSError):  # this run's journal does not depend on it
             _delete_old(folder.parent, own=path)
         if self.is_recording and retention.is_at_limit():
-            self._stop_recording()
+            private_directories.delete_unneeded()  # otherwise, only the next run with --on would
+            if retention.is_at_limit():
+                self._stop_recording()
         if not (self.is_recording or self._earlier_bytes):
             self.discard()
 

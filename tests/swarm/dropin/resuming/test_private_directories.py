@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from rendezvous.private_directories import delete_unneeded, note_journal, reserve_directory
 from swarm.dropin.resuming.journal import Journal
+from swarm.process.private_directories import delete_unneeded, note_journal, reserve_directory
 
 
 @pytest.fixture
@@ -47,3 +47,11 @@ def test_a_small_root_stays_until_it_expires(journal):
     os.utime(directory.with_suffix(".lock"), (0, 0))
     delete_unneeded()
     assert not directory.exists()
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_an_unneeded_root_makes_way_for_a_run_without_hosts(journal, is_finished):
+    directory = fill_root(journal, 2_000_000)
+    journal.mark(is_finished=is_finished)
+    assert Journal("/project", ["other.py"], is_resumed=False).is_recording == is_finished
+    assert directory.exists() != is_finished
