@@ -31,6 +31,10 @@ _LOCAL_NOTICE: Final = (
     "Reusing local results. Files that only C libraries or other programs open are "
     "not checked for changes, unless --read or --files names them."
 )
+_UNACCOUNTED_NOTICE: Final = (
+    "The journal may not list everything that the reused calls wrote. If output is "
+    "missing, run the program without --resume."
+)
 
 
 class Replay:
@@ -203,6 +207,8 @@ class Replay:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
             NOTICES.add(_LOCAL_NOTICE)
+            if not local_tasks.is_accounted(attempt.task):
+                NOTICES.add(_UNACCOUNTED_NOTICE)
             local_tasks.print_output(attempt.task, attempt.offset)
         outcome = read()
         count_reused()

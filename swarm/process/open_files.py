@@ -11,7 +11,7 @@ import stat
 import sys
 from typing import Final, NamedTuple
 
-from swarm.process.platform import find_descriptor_path, list_shared_mappings
+from swarm.process.platform import find_descriptor_path, is_tcp_socket, list_shared_mappings
 
 __all__: list[str] = []
 
@@ -49,6 +49,17 @@ def list_writable_files() -> set[OpenFile]:
         except OSError:  # the listing's own descriptor is closed by now
             continue
     return files
+
+
+def has_open_sink() -> bool:
+    """Return whether this process can write to the network or to ``/dev/null``, other than as its standard error."""
+    list_directory, _ = _ORIGINALS
+    for descriptor in set(map(int, list_directory("/dev/fd"))) - {0, _LAST_STANDARD}:
+        with contextlib.suppress(OSError):  # the listing's own descriptor is closed by now
+            is_writable = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+            if is_writable and (is_tcp_socket(descriptor) or find_descriptor_path(descriptor) == os.devnull):
+                return True
+    return False
 
 
 def has_unnamed_shared_memory() -> bool:

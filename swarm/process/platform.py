@@ -414,18 +414,34 @@ def open_write_counter() -> Iterator[Callable[[], int | None]]:
         os.close(descriptor)
 
 
-def count_written_bytes(*, without_thread: bool = False) -> float:
-    """Count what this process and its finished children have written, optionally apart from the current thread.
+def count_written_bytes(*, only_main_thread: bool = False) -> float:
+    """Count what this process and its finished children have written, or only its main thread.
 
     If the system does not tell, the result is NaN, which equals no other count.
     """
     try:
-        count = int(_read_fields("/proc/self/io")[3])
-        if without_thread:
-            count -= int(_read_fields("/proc/thread-self/io")[3])
-    except (IndexError, OSError):
+        data = os.pread(_open_counters(os.getpid(), only_main_thread), 64, 0)
+    except (FileNotFoundError, PermissionError):
         return math.nan
-    return count
+    except OSError:
+        data = b""
+    if not data.startswith(b"rchar:"):  # a call has closed the descriptor, and may have opened another file
+        _open_counters.cache_clear()
+        return math.nan
+    return int(data.split()[3])
+
+
+@functools.cache
+def _open_counters(pid: int, only_main_thread: bool) -> int:
+    """Return a descriptor that stays open, because opening it takes much longer than reading it."""
+    return _open_for_reading(f"/proc/self/task/{pid}/io" if only_main_thread else "/proc/self/io")
+
+
+def is_tcp_socket(descriptor: int) -> bool:
+    """Return whether a descriptor is known to be one. Wrapping it in a ``socket`` could make it non-blocking."""
+    with contextlib.suppress(AttributeError, OSError):
+        return os.getxattr(descriptor, "system.sockprotoname").startswith(b"TCP")
+    return False
 
 
 def is_forked() -> bool:

@@ -123,7 +123,10 @@ def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_pat
 
 
 def test_local_run_resumes(homes):
-    assert "Reused the results of 2 of 5 calls." in resume(homes / "local", None)
+    messages = resume(homes / "local", None)
+
+    assert "Reused the results of 2 of 5 calls." in messages
+    assert "The journal may not list everything" in messages
 
 
 @pytest.mark.usefixtures("tasks")

@@ -47,9 +47,11 @@ class HeldFiles:
         self._buffers: Final[dict[OpenFile, weakref.WeakSet[io.IOBase]]] = {}
 
     def start_task(self) -> None:
-        """Announce the databases that are being changed, in case the task is killed after a commit."""
+        """Note the sizes of logs, and announce changing databases, in case the task is killed after a commit."""
         for file, version in self._versions.items():
-            if self._is_database(file) and version.changed_ns >= self._started_ns:
+            if file.is_appended:
+                self._recorder.initial_sizes[os.fsencode(file.path)] = version.size_bytes
+            elif self._is_database(file) and version.changed_ns >= self._started_ns:
                 self._recorder.add_output(file.path, is_appended=False)
 
     def end_task(self, written: dict[bytes, Identity], *, has_other_writes: bool) -> str | None:

@@ -13,8 +13,11 @@ import importlib.util
 import math
 import os
 import posix  # the functions of os are wrapped
+import socket
 import stat
 from collections.abc import Callable, Sequence
+from multiprocessing.connection import Connection
+from multiprocessing.synchronize import SemLock
 from threading import get_ident
 from time import thread_time
 from types import FrameType
@@ -66,12 +69,16 @@ class LocalRecorder(FileRecorder):
         appended: The files that calls have opened for appending.
         databases: The files to which calls have connected with ``sqlite3``.
         printing: Their output.
+        initial_sizes: The files to which the task may append, and its new bytecode, each with its size before that.
+        has_unmeasured_writes: The task has used something that writes an unknown amount, such as a socket.
     """
 
     def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
         super().__init__()
         self.appended: Final[set[bytes]] = set()
         self.databases: Final[set[str]] = set()
+        self.initial_sizes: Final[dict[bytes, int]] = {}
+        self.has_unmeasured_writes = False
         self.printing: Final = Printing(budget)
         self.observations: Final = Observations(budget, started_ns, save)
         self._budget: Final = budget
@@ -110,9 +117,13 @@ class LocalRecorder(FileRecorder):
         restore = functools.partial(setattr, variables, "__getitem__", variables.__getitem__)
         self._budget.on_spent.extend((hooks.remove, restore))
         watch_method(variables, "__getitem__", self._on_variable)
+        # TLS uses write(), and so does the creation of a semaphore.
+        for owner, name in ((socket.socket, "__init__"), (Connection, "_send"), (SemLock, "__init__")):
+            watch_method(owner, name, self._note_unmeasured)
 
     def start_task(self, task: TaskKey) -> None:
         self._task = task
+        self.has_unmeasured_writes = False
         self._forget_events()
 
     def end_task(self) -> dict[bytes, Identity]:
@@ -171,11 +182,22 @@ class LocalRecorder(FileRecorder):
             flags = args[2]
             if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
                 flags = os.O_WRONLY | os.O_APPEND
+            elif flags & os.O_ACCMODE != os.O_RDONLY:
+                self._note_writable(os.fsdecode(args[0]))
             args = (os.fspath(args[0]), None, flags)
             if args in self._noted:
                 self._budget.spend(EVENT_S)
             else:
                 self._observe(self._note_new, args, super().note_event, event, args)
+
+    def _note_writable(self, file: str) -> None:
+        if ".pyc." in file:  # an import writes it once, and then removes the last suffix
+            self.initial_sizes[os.fsencode(file.rpartition(".")[0])] = 0
+        else:  # it may be rewritten or deleted
+            self._note_unmeasured()
+
+    def _note_unmeasured(self, *_args: object, **_options: object) -> None:
+        self.has_unmeasured_writes = True
 
     def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
         if self._index is None or (thread := get_ident()) in self._busy:
@@ -200,6 +222,7 @@ class LocalRecorder(FileRecorder):
             self._noted.add(key)
 
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
+        self._note_unmeasured()
         self.printing.note_command(args, options.get("stdout"))
         super()._on_command(_process, args, *others, **options)
 
@@ -327,6 +350,7 @@ class LocalRecorder(FileRecorder):
             self._written[path] = self._task
             if is_appended:
                 self.appended.add(path)
+                self.initial_sizes[path] = max(0, identify(path, math.inf).size_bytes)
             if self._task is not None:
                 self._save(Opened(self._task, path, is_appended))
 

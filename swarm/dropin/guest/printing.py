@@ -33,7 +33,6 @@ class Printing:
     Attributes:
         output: See ``Witnessed``.
         size_bytes: Its size.
-        pending_bytes: ``count_pending_c_output`` at its start.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -59,7 +58,7 @@ class Printing:
         self.output: dict[int, list[tuple[str, Any]]] = {}
         self.size_bytes = 0
         self._is_bypassed = False
-        self.pending_bytes = count_pending_c_output()
+        self._pending_bytes = count_pending_c_output()
         #: The size of the standard output before the first command that has inherited it.
         self._file_bytes: int | None = None
         #: What child processes had written then.
@@ -82,7 +81,7 @@ class Printing:
         is_redirected = isinstance(command, str) and _REDIRECTED.fullmatch(command)
         if self._commands_bytes is None and stdout in (None, _STDOUT, sys.stdout) and not is_redirected:
             self._file_bytes = _measure_stdout()
-            self._commands_bytes = count_written_bytes(without_thread=True)
+            self._commands_bytes = _count_other_writers()
 
     def find_objection(self, file_sizes: Collection[int], *, has_other_writes: bool) -> str | None:
         """Return the reason why the task's output cannot be repeated, if there is one.
@@ -94,7 +93,7 @@ class Printing:
         if self.size_bytes > _MAX_OUTPUT_BYTES:
             return "they printed too much"
         pending_bytes = count_pending_c_output()
-        if pending_bytes is not None and (has_other_writes or pending_bytes != self.pending_bytes):
+        if pending_bytes is not None and (has_other_writes or pending_bytes != self._pending_bytes):
             return "a C library printed their output"
         if self._is_bypassed:
             return "they printed without sys.stdout"
@@ -102,7 +101,7 @@ class Printing:
             return None
         if self._file_bytes is not None and _measure_stdout() == self._file_bytes:
             return None
-        if count_written_bytes(without_thread=True) - self._commands_bytes in (0, sum(file_sizes), *file_sizes):
+        if _count_other_writers() - self._commands_bytes in (0, sum(file_sizes), *file_sizes):
             return None
         return "their commands may have printed; capture that output, and print it"
 
@@ -117,6 +116,10 @@ class Printing:
             self.size_bytes += len(piece)
             self._budget.spend(EVENT_S)
         return count
+
+
+def _count_other_writers() -> float:
+    return count_written_bytes() - count_written_bytes(only_main_thread=True)
 
 
 def _measure_stdout() -> int | None:

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import math
 import os
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from time import thread_time
 from typing import Final
@@ -15,6 +16,7 @@ from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
 from swarm.dropin.resuming.records import (
+    NOT_A_FILE,
     Begun,
     Identity,
     JournalWriter,
@@ -22,9 +24,10 @@ from swarm.dropin.resuming.records import (
     Returned,
     TaskKey,
     Witnessed,
+    identify,
 )
 from swarm.functions.wrappers import watch_method
-from swarm.process.open_files import has_unnamed_shared_memory
+from swarm.process.open_files import has_open_sink, has_unnamed_shared_memory
 from swarm.process.platform import count_written_bytes
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
@@ -32,6 +35,10 @@ __all__: list[str] = []
 
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.
 _FREE_S: Final = 0.1
+#: Other threads and child processes may write this much only to communicate.
+_MESSAGE_BYTES: Final = 4096
+#: Creating a semaphore writes this much. The import of joblib does that to test whether it can.
+_SEMAPHORE_BYTES: Final = 32
 
 
 class Witness:
@@ -58,8 +65,11 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
-        #: What the process had written before the task, apart from records. It is counted only if that matters.
-        self._written_bytes: float | None = None
+        #: The results of ``_count_writes`` before the task.
+        self._process_bytes = 0.0
+        self._thread_bytes = 0.0
+        self._module_count = 0
+        self._is_accounted = False
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
         watch_method(_posixshmem, "shm_open", self._note_shared_memory)
@@ -75,8 +85,9 @@ class Witness:
         if not self.budget.is_spent:
             self._held.start_task()
             self._printing.start_task()
-            if self._held.inherited or self._printing.pending_bytes is not None:
-                self._written_bytes = count_written_bytes() - self._journal.written_bytes
+            self._module_count = len(sys.modules)
+            self._process_bytes = self._count_writes()
+            self._thread_bytes = self._count_writes(only_main_thread=True)
             self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
@@ -96,13 +107,24 @@ class Witness:
             objection = f"their files could not be examined ({exc.strerror})"
         output = None if is_abandoned or objection else self._printing.output
         records: list[Record] = [
-            Witnessed(task, read.lasting, written, output, is_abandoned, read.own, self._held.tails, objection)
+            Witnessed(
+                task,
+                read.lasting,
+                written,
+                output,
+                is_abandoned,
+                read.own,
+                self._held.tails,
+                objection,
+                self._is_accounted,
+            )
         ]
         if values is not None and output is not None:
             records.insert(0, Returned(task, values))
         if self._journal.append(*records):
             read.lasting = []
         read.own = {}
+        self.files.initial_sizes.clear()
         self.budget.spend(thread_time() - started_at)
 
     def start_call(self, index: int, call: Sequence[object]) -> None:
@@ -136,19 +158,49 @@ class Witness:
         """Complete a task's outputs, and return the reason why it cannot be reused, if there is one."""
         # The size of a file to which several processes append says nothing about this one.
         sizes = [max(0, one.size_bytes) for path, one in written.items() if path not in self.files.appended]
-        has_other_writes = True
-        if self._written_bytes is not None:
-            known_bytes = self._written_bytes + self._journal.written_bytes + self._printing.size_bytes
-            has_other_writes = count_written_bytes() - known_bytes not in (0, sum(sizes))
+        process_bytes = self._count_writes() - self._process_bytes
+        has_other_writes = process_bytes not in (0, sum(sizes))
         if objection := self._held.end_task(written, has_other_writes=has_other_writes):
             return objection
         if self._shares_memory:
             return "their process could write to shared memory"
+        file_bytes = self._measure_growth(written) if has_other_writes else process_bytes
+        self._is_accounted = process_bytes <= file_bytes + _MESSAGE_BYTES
         if self._is_remote:
             return None  # the root has its values and its output
         if not self._allowance.has_room(len(values) + self._printing.size_bytes):
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
-        return self._printing.find_objection(sizes, has_other_writes=has_other_writes)
+        if objection := self._printing.find_objection(sizes, has_other_writes=has_other_writes):
+            return objection
+        if has_other_writes and self._has_surplus(file_bytes):
+            self._is_accounted = False
+            if not self._may_explain_more(written):
+                return "compiled code wrote unrecorded output; if that is a file, pass its path as an argument"
+        return None
+
+    def _count_writes(self, *, only_main_thread: bool = False) -> float:
+        """Return the kernel's count of written bytes, without the records and what the task has printed."""
+        return (
+            count_written_bytes(only_main_thread=only_main_thread)
+            - self._journal.written_bytes
+            - self._printing.size_bytes
+        )
+
+    def _has_surplus(self, file_bytes: float) -> bool:
+        """Return whether the calls' own thread has written more than their files have grown."""
+        surplus_bytes = self._count_writes(only_main_thread=True) - self._thread_bytes - file_bytes
+        if surplus_bytes == _SEMAPHORE_BYTES and len(sys.modules) > self._module_count:
+            return False
+        return surplus_bytes > 0
+
+    def _measure_growth(self, written: dict[bytes, Identity]) -> int:
+        sizes = dict.fromkeys(written, 0) | self.files.initial_sizes
+        return sum(max(0, identify(path, math.inf).size_bytes - size) for path, size in sizes.items())
+
+    def _may_explain_more(self, written: dict[bytes, Identity]) -> bool:
+        """Return whether a task's known effects can take more writes than the growth of its files shows."""
+        may_rewrite = any(one != NOT_A_FILE and path not in self.files.initial_sizes for path, one in written.items())
+        return may_rewrite or self.files.has_unmeasured_writes or has_open_sink()
 
     def _note_shared_memory(self, *_args: object, **_options: object) -> None:
         self._shares_memory = True

@@ -136,6 +136,9 @@ class LocalTasks:
     def is_complete(self, task: TaskKey) -> bool:
         return task in self._tasks and self._tasks[task][0].output is not None
 
+    def is_accounted(self, task: TaskKey) -> bool:
+        return self._tasks[task][0].is_accounted
+
     def explain_gap(self, task: TaskKey) -> str:
         """Return the reason why a task's record is not complete."""
         if task in self._tasks and self._tasks[task][0].is_abandoned:

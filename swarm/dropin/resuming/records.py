@@ -198,6 +198,8 @@ class Witnessed(_Record, frozen=True):
     tails: dict[bytes, tuple[int, bytes]] = {}
     #: The reason why its calls must run again, for a notice. It then has no output.
     objection: str | None = None
+    #: Its files and its output explain all that its process has written. Versions before 0.6.0 did not check this.
+    is_accounted: bool = False
 
 
 class Returned(_Record, frozen=True):

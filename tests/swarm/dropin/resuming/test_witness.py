@@ -137,6 +137,38 @@ def test_writes_are_recorded(record, tmp_path, call, written):
     assert task.written.keys() == expected.keys()
 
 
+def test_writes_that_no_record_explains_prevent_reuse_or_get_a_notice(record):
+    before = """
+import ctypes, logging, multiprocessing, socket, sqlite3, threading
+sys.dont_write_bytecode = False
+libc = ctypes.CDLL(None)
+def save(size=10):
+    file = libc.creat(b"image", 0o600)
+    libc.write(file, bytes(size), size)
+    libc.close(file)
+"""
+    expected = {
+        "print(1); print(2, file=sys.stderr); import helper": "reused",
+        "open('new', 'w').write('text'); open('lines', 'a').write('text' * 100)": "reused",
+        "import joblib": "reused",
+        "subprocess.check_output(['echo'])": "reused",
+        "logging.basicConfig(filename='log'); logging.error('text' * 100)": "reused",
+        "save()": "repeated",
+        "libc.write(1, b'text', 4)": "repeated",
+        "os.mkdir('out'); logging.error('text'); open('lines', 'a').write('text'); save()": "repeated",
+        "open('new', 'w').write('text'); save()": "notice",
+        "thread = threading.Thread(target=save, args=[5000]); thread.start(); thread.join()": "notice",
+        "with tempfile.TemporaryFile() as file: file.write(b'text')": "notice",
+        "base = sqlite3.connect('base'); base.execute('create table a (b)'); base.close()": "notice",
+        "multiprocessing.Lock()": "notice",
+        "end = socket.create_server(('127.0.0.1', 0)); link = socket.create_connection(end.getsockname())": "reused",
+        "libc.write(link.fileno(), b'text', 4)": "notice",
+    }
+    tasks = [one for one in record(*expected, before=before) if isinstance(one, Witnessed)]
+    found = ["repeated" if one.objection else "reused" if one.is_accounted else "notice" for one in tasks]
+    assert dict(zip(expected, found, strict=True)) == expected
+
+
 def test_each_task_checks_a_file_again(record):
     read = "open('data'); open('data')"
     records = record(read, read, "pathlib.Path('data').write_text('new')", read)
