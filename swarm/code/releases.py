@@ -180,7 +180,8 @@ def _read_wheel(wheel: Wheel, indexes: Indexes) -> _Contents:
     with contextlib.suppress(http.client.HTTPException, OSError, ValueError, zipfile.BadZipFile):
         if wheel.url.startswith("http"):
             return _read_archive(zipfile.ZipFile(_RemoteFile(wheel.url, indexes.get_tls_context(wheel.url, _trust))))
-    with tempfile.TemporaryDirectory() as target:
+    # If the program exits meanwhile, the directory is removed while uv is still writing to it.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as target:
         options = ("--no-deps", "--no-build", f"--python={sys.executable}", f"--target={target}")
         indexes.run(["pip", "install", wheel.url, *options])
         return _read_installed(Distribution("", "", next(Path(target).glob("*.dist-info"))))

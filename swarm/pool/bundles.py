@@ -218,7 +218,8 @@ class Bundle:
     def _send(self, project: Project) -> ContentRef:
         for warning in (*project.warnings, *project.dependencies.warnings):
             self._notices.add(warning)
-        with tempfile.TemporaryDirectory(prefix="swarm-bundle-") as directory:
+        # If the program exits meanwhile, the directory is removed while this thread is still writing to it.
+        with tempfile.TemporaryDirectory(prefix="swarm-bundle-", ignore_cleanup_errors=True) as directory:
             project.write(Path(directory))
             if self._renewals:
                 Path(directory, _RENEWALS_FILE).write_text(str(self._renewals))
