@@ -7,6 +7,7 @@ import functools
 import hashlib
 import itertools
 import mmap
+import operator
 import pickle
 import sys
 import tempfile
@@ -19,6 +20,7 @@ import attrs
 from cachetools import LRUCache
 
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN, Pickled, Pickler, digest_stable, has_volatile, is_definition
 from swarm.dropin.guest.shared_objects import is_mutable
 from swarm.dropin.pickles.reducers import Reductions
@@ -162,8 +164,9 @@ class CallPickler:
         """
         self._link_shared(function)
         bound = self._chain[0].pickled.references
+        table = _reduce_table(items)
         small = []
-        for value in _SharingFinder(self.reductions, bound, self._chain[1:]).find(items):
+        for value in _SharingFinder(self.reductions, bound, self._chain[1:]).find(items[:2] if table else items):
             if len(self._shared) < MAX_PARTS // 2 and self._link(1 + len(self._shared), value, MIN_PART_BYTES):
                 self._shared.append(value)
             else:
@@ -176,7 +179,7 @@ class CallPickler:
         if are_scalars(items):
             data = pickle.dumps((items,), pickle.HIGHEST_PROTOCOL)
         else:
-            data = self._pickle((items,), count).data
+            data = self._pickle((table or items,), count).data
         return [link.part for link in self._chain[:count]], data
 
     def dumps(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[list[Part], bytes]:
@@ -300,6 +303,25 @@ def are_scalars(items: Sequence[Any]) -> bool:
     """Return whether all items are scalars, or all are tuples of those."""
     kinds = set(map(type, items))
     return SCALAR_TYPES.issuperset(map(type, itertools.chain.from_iterable(items)) if kinds == {tuple} else kinds)
+
+
+def _reduce_table(items: Sequence[Any]) -> Reduced | None:
+    """Return an object that arrives as a list of some tuples, if they differ only in scalars.
+
+    Any two of those show what all of them share. Looking up each member would take longer than short calls do.
+    """
+    if set(map(type, items)) != {tuple} or len(set(map(len, items))) > 1 or are_scalars(items):
+        return None
+    columns = []
+    for index, first in enumerate(items[0]):
+        column = [item[index] for item in items]
+        if all(value is first for value in column):
+            columns.append(Reduced(operator.mul, ([first], len(items))))
+        elif are_scalars(column):
+            columns.append(Reduced(pickle.loads, (pickle.dumps(column, pickle.HIGHEST_PROTOCOL),)))
+        else:
+            return None
+    return Reduced(list, (Reduced(zip, tuple(columns)),))
 
 
 def _list_copied(earlier: Sequence[_Link], later: Sequence[_Link]) -> tuple[int, ...]:
