@@ -29,6 +29,7 @@ __all__: list[str] = []
 _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16
 _MAX_UNSEEN: Final = 20
+UNCHECKED_CHUNK: Final = "their chunk shares an object that an older version of task-swarm did not check for changes"
 _REPEAT_HINT: Final = "If that could affect the results, run the program without --resume."
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
@@ -39,6 +40,8 @@ _program: Final = SimpleNamespace(
 _causes: Final[dict[str, str]] = {}
 _announced: Final[set[str]] = set()
 _shown: Final[set[bytes]] = set()
+#: The functions whose calls may have other keys in ``Runs.unchecked``.
+_unmatched: Final[set[str]] = set()
 
 
 def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
@@ -99,6 +102,10 @@ def digest_value(value: object) -> bytes:
     return hashlib.sha256(ascii(value).encode()).digest()
 
 
+def _compute_key(*pieces: bytes) -> bytes:
+    return hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
+
+
 class Recorder:
     """The recorder of one pool.
 
@@ -145,13 +152,16 @@ class Recorder:
     def identify(self, call: Call, find_objection: Callable[[Attempt], str | None]) -> None:
         """Give a call its key, its ID, its position and its attempts."""
         pieces = (call.context.fingerprint, *(part.fingerprint for part in call.parts), remove_volatile(call.data))
-        if call.shared is not None:  # its result counts only together with those of its group
-            pieces += (b"shared",)
-        call.key = hashlib.sha256(b"".join(pieces)).digest()[:_KEY_BYTES]
+        # The result of a call that shares objects counts only together with those of its group.
+        call.key = _compute_key(*pieces, b"" if call.shared is None else b"shared")
         call.position = self._position or 0
         _program.submitted += 1
         self.last_chunk = call.chunk
         earlier = self.runs.take_call(call.key) if self.is_resumed else None
+        if earlier is None and call.shared is not None and self.is_resumed and self.runs.unchecked:
+            earlier = self.runs.take_unchecked_call(_compute_key(*pieces))
+            if earlier is None and len(call.shared.parts) > 1:  # those runs pickled shared arguments with each call
+                _unmatched.add(call.context.name)
         if earlier is None:
             call.id = next(self.runs.ids)
             return
@@ -273,6 +283,8 @@ def _list_unseen(runs: Runs) -> None:
 
 def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
+    for function in sorted(_unmatched) if runs.expects_calls else ():
+        explain(UNCHECKED_CHUNK, function)
     if _program.reused:
         _list_unseen(runs)
         names = sorted(map(show_path, runs.history.list_restored()))

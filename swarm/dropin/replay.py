@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.content.dropin_format import split_verdict
-from swarm.dropin.calls import Call
+from swarm.dropin.calls import Call, SharedChunk
 from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.recorder import Recorder, announce_changes, count_reused, explain
+from swarm.dropin.recorder import UNCHECKED_CHUNK, Recorder, announce_changes, count_reused, explain
 from swarm.dropin.resuming.records import TaskKey, is_own_task
 from swarm.dropin.resuming.runs import Attempt
 from swarm.dropin.scheduler import Scheduler
@@ -34,6 +34,10 @@ _LOCAL_NOTICE: Final = (
 _UNACCOUNTED_NOTICE: Final = (
     "The journal may not list everything that the reused calls wrote. If output is "
     "missing, run the program without --resume."
+)
+_UNCHECKED_NOTICE: Final = (
+    "Reusing results of {}() from an older version of task-swarm, which could miss changes to an object that a chunk "
+    "shares.\nIf the calls change such an object, run the program without --resume."
 )
 
 
@@ -65,8 +69,8 @@ class Replay:
         self._claims: list[Call] = []
         self._is_running = False
         self._has_new_calls = False
-        #: The last task of the own lane that was read, and its values.
-        self._values: tuple[TaskKey | None, list[Any]] = (None, [])
+        #: The values of the own lane's last task, or of those of a ``SharedChunk``. Loading may run the program's code.
+        self._values: Final[dict[TaskKey, list[Any]]] = {}
         #: The number of each finished task's calls, and its verdict on the objects that they share.
         self._verdicts: Final[dict[TaskKey, tuple[int, bool | None]]] = {}
 
@@ -97,7 +101,7 @@ class Replay:
                 self._claims = []
                 if not calls:
                     self._is_running = False
-                    self._values = (None, [])
+                    self._values.clear()
                     return
             adopted = self._settle(collections.deque(calls))
 
@@ -105,12 +109,13 @@ class Replay:
         """Finish or pass on some calls, and return those whose earlier tasks are still running."""
         adopted = []
         unfinished = []
+        chunks = {chunk[0]: chunk for chunk in _list_dependent(calls)}
         try:
             running = set() if self._earlier is None else self._earlier.list_running()
-            for chunk in _list_dependent(calls):
-                self._keep_whole(chunk)
             while calls and not self._scheduler.is_terminated:
                 call = calls[0]  # after an error, it goes to the scheduler with the others
+                if call in chunks:
+                    self._keep_whole(chunks.pop(call))
                 read = self._find_result(call) if call.is_wanted else None
                 if read is not None:
                     self._scheduler.deliver([(call, read)])
@@ -131,6 +136,9 @@ class Replay:
         """Reuse calls that share objects only together with all others of their task, and in the same order."""
         shared = chunk[0].shared
         assert shared is not None  # noqa: S101
+        self._values.clear()
+        if self._keep_unchecked(chunk, shared):
+            return
         # The calls that each task has finished, by the offset that its first call would now have.
         groups: dict[tuple[TaskKey, int], set[Call]] = collections.defaultdict(set)
         for call in chunk:
@@ -146,6 +154,18 @@ class Replay:
                 if not others:
                     self._give_up(call, "they share an object with a call that is not reused")
                 call.attempts = others
+
+    def _keep_unchecked(self, chunk: Sequence[Call], shared: SharedChunk) -> bool:
+        """Return whether runs without verdicts have finished a whole chunk. No new call may build on a part of one."""
+        calls = [call for call in chunk if call.attempts and call.attempts[0].run in self._recorder.runs.unchecked]
+        finished = [call for call in calls if any(callable(self._find(call, attempt)) for attempt in call.attempts)]
+        if len(finished) == shared.size:
+            NOTICES.add(_UNCHECKED_NOTICE.format(chunk[0].context.name))
+            return shared.accept(0, shared.size, None)
+        for call in calls:
+            self._give_up(call, UNCHECKED_CHUNK if finished else None)
+            call.attempts = ()
+        return False
 
     def _find_result(self, call: Call) -> Reader | None:
         reason = None
@@ -167,16 +187,18 @@ class Replay:
         self._recorder.warn_of_appends(call.attempts)
 
     def _find(self, call: Call, attempt: Attempt) -> Reader | str | None:
-        return self._find_own(attempt) if is_own_task(attempt.task) else self._find_sent(call, attempt)
+        return self._find_own(call, attempt) if is_own_task(attempt.task) else self._find_sent(call, attempt)
 
-    def _find_own(self, attempt: Attempt) -> Reader | str | None:
+    def _find_own(self, call: Call, attempt: Attempt) -> Reader | str | None:
         """Return the reader of a result of the own lane, or else the reason why there is none, if it had finished."""
         runs = self._recorder.runs
         if attempt.task not in runs.delivered:
             return None
         if not runs.local_tasks.is_complete(attempt.task):
             return runs.local_tasks.explain_gap(attempt.task)
-        if self._values[0] != attempt.task:
+        if attempt.task not in self._values:
+            if call.shared is None:
+                self._values.clear()
             data = runs.journal.read_values(attempt.task)
             if data is None:
                 return "they failed or were interrupted, or their results were too large"
@@ -184,9 +206,9 @@ class Replay:
                 values, is_unchanged = split_verdict(pickle.loads(data))  # noqa: S301 -- the user's own journal
             except Exception as exc:  # noqa: BLE001 -- unpickling may raise anything
                 return f"their results cannot be read ({exc})"
-            self._values = (attempt.task, values)
+            self._values[attempt.task] = values
             self._verdicts[attempt.task] = len(values), is_unchanged
-        values = self._values[1]
+        values = self._values[attempt.task]
         if attempt.offset >= len(values):  # its group has ended before it
             return None
         return lambda: (True, values[attempt.offset])

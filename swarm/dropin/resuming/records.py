@@ -115,6 +115,8 @@ class Started(_Record, frozen=True):
     is_own: bool = False
     #: The times at which the previous run ended, and at which this one began.
     pause_ns: tuple[int, int] = (0, 0)
+    #: It compares the objects that a chunk shares. Versions up to 0.5.0 did not.
+    checks_chunks: bool = False
 
 
 class Defined(_Record, frozen=True):

@@ -76,6 +76,7 @@ class Runs:
         delivered: The earlier tasks whose results the program has seen.
         uses: The shared files on which their calls depend, if their workers have reported that.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
+        unchecked: The earlier runs that have not compared the objects which a chunk shares.
         settings: Those of all runs, by their digest.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
     """
@@ -92,6 +93,8 @@ class Runs:
             one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
         }
         self.changed_packages: Final[list[str | None]] = []
+        starts = (one for one in self.journal.records if isinstance(one, Started))
+        self.unchecked: Final = {run for run, one in enumerate(starts) if not one.checks_chunks}
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
         self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
         #: Equal calls have the same key, and each keeps its own result. The first to be submitted is last.
@@ -103,7 +106,9 @@ class Runs:
         run = len(self.changed_packages)
         self.ids: Final = itertools.count(run << RUN_SHIFT)
         self.hash_seed: Final = self._choose_hash_seed()
-        started = Started(self.hash_seed, packages, self.is_own, (self.journal.written_ns, STARTED_NS))
+        started = Started(
+            self.hash_seed, packages, self.is_own, (self.journal.written_ns, STARTED_NS), checks_chunks=True
+        )
         self._pauses: Final = [one.pause_ns for one in (*self.journal.records, started) if isinstance(one, Started)]
         self.journal.add(started)
         self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
@@ -124,6 +129,10 @@ class Runs:
     def take_call(self, key: bytes) -> EarlierCall | None:
         calls = self._calls.get(key)
         return calls.pop() if calls else None
+
+    def take_unchecked_call(self, key: bytes) -> EarlierCall | None:
+        calls = self._calls.get(key)
+        return calls.pop() if calls and all(one.run in self.unchecked for one in calls[-1].attempts) else None
 
     def find_difference(self, definition: Defined) -> str | None:
         """Return something that a function depends on, and that has changed since the earlier runs used it."""

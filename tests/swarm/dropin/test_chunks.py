@@ -79,6 +79,29 @@ def add(seen, number):
 with multiprocessing.Pool(2) as pool:
     print(json.dumps(pool.map(functools.partial(add, []), range(6), 3)))
 """
+LOADED = """
+import functools, multiprocessing
+
+class Loaded:
+    count = 0
+    def __init__(self, _config, number):
+        self.number = number
+    def __setstate__(self, _state):
+        Loaded.count += 1
+
+with multiprocessing.Pool(2) as pool:
+    pool.map(functools.partial(Loaded, {}), range(24))
+print(Loaded.count)
+"""
+OLDER_JOURNAL = """
+from swarm.dropin import recorder
+from swarm.dropin.resuming import records, runs
+compute_key, add_record = recorder._compute_key, runs.Journal.add
+recorder._compute_key = lambda *pieces: compute_key(*pieces[:-1])
+runs.Journal.add = lambda self, one: add_record(
+    self, records.Started(one.hash_seed, one.packages, one.is_own) if type(one) is records.Started else one
+)
+"""
 
 
 def run(directory, *command):
@@ -113,6 +136,38 @@ def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     values, messages = run(tmp_path, *SWARM, "--resume")
     assert values == [1, 2, 3, 1, 11, 12]
     assert "Reused the results of 3 of 6 calls." in messages
+
+
+def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
+    (tmp_path / "main.py").write_text(LOADED)
+    run(tmp_path, *SWARM, "--resume")
+    count, messages = run(tmp_path, *SWARM, "--resume")
+    assert count == 24
+    assert "Reused the results of 24 of 24 calls." in messages
+
+
+def test_only_whole_chunks_of_an_older_version_are_reused(tmp_path):
+    (tmp_path / "main.py").write_text(OLDER_JOURNAL + RESUMED)
+    for number in range(5):
+        (tmp_path / f"{number}.txt").write_text("1")
+    (tmp_path / "5.txt").write_text("0")
+    run(tmp_path, *SWARM, "--resume")
+    (tmp_path / "main.py").write_text(RESUMED)
+    (tmp_path / "5.txt").write_text("10")
+    values, messages = run(tmp_path, *SWARM, "--resume")
+    assert values == [1, 2, 3, 1, 2, 12]
+    assert "from an older version" in messages
+    assert "Reused the results of 3 of 6 calls." in messages
+
+
+@pytest.mark.parametrize("last", [(3, "c"), ([], "c"), (3,)])
+def test_the_items_of_a_chunk_arrive_with_one_copy_of_their_shared_object(last):
+    config = {"scale": 2}
+    items = [(config, 1, "a"), (config, 2, "b"), (config, *last)]
+    parts, data = create_pickler().share(len, items)
+    *_, copies = CallReader([part.data for part in parts]).load(0, range(1, len(parts)), data)
+    assert copies == items
+    assert copies[0][0] is copies[2][0]
 
 
 @pytest.mark.parametrize("value", [3, "text", (1, None), Path("a"), np.dtype(float), range(3), len])
