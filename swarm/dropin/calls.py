@@ -76,6 +76,7 @@ class SharedChunk:
         size: The number of calls.
         is_starred: See ``Chunk``. It is None if each item has its own function.
         is_opaque: A digest may miss changes to the objects.
+        is_metered: Each call is a task, unless it changes the objects.
         originals: The calls, if loky pickles them.
         pending: The calls that have not finished, in order.
         held: The functions that deliver those whose outcomes have arrived.
@@ -91,6 +92,7 @@ class SharedChunk:
     size: int
     is_starred: bool | None
     is_opaque: bool
+    is_metered: bool = False
     originals: Sequence[Invocation] = ()
     changed_at: int = sys.maxsize
     superseded_at: int = sys.maxsize
@@ -305,6 +307,11 @@ class Call:
     def is_next(self) -> bool:
         """Whether all calls have finished on whose shared objects this unfinished one depends."""
         return self.shared is None or self.shared.pending[0] is self
+
+    @property
+    def repeated(self) -> int:
+        """The number of finished calls that must run again before this one, to restore the objects that they share."""
+        return 0 if self.shared is None else max(0, self.offset - self.shared.changed_at)
 
     def finish(self, is_success: bool, value: Any) -> None:
         """Pass on a value or an exception. Calls that are not prepared have a list of values."""

@@ -143,11 +143,14 @@ def take_group(waiting: collections.deque[Call], pace: Pace, size: int) -> Group
     if first.shared is not None:
         min_s = _S_PER_BYTE * sum(part.size_bytes for part in first.shared.parts)
         size = max(size, round(min_s / (pace.call_s or math.inf)))
-    calls = _select(waiting, size)
+    is_metered = first.shared is not None and first.shared.is_metered
+    calls = _select(waiting, 1 if is_metered else size)
     for _ in calls:
         waiting.popleft()
     if not _may_stop_early(first):
         return Group(calls, None)
+    if is_metered:  # the check follows the first call
+        return Group(calls, 0.0)
     return Group(calls, max(_MIN_GROUP_S, min_s, _OVERRUN * min(size, len(calls)) * pace.call_s))
 
 

@@ -184,8 +184,8 @@ class Preparer:
         """Return whether each call is a task, because rewards and spot checks are for tasks."""
         if series.has_chunksize:
             return False
-        if series.shared is not None and series.shared.is_divisible is False:
-            return False
+        if series.shared is not None:
+            return False  # after a change, its task must be able to finish the chunk
         return self._is_metered
 
     def _must_run_here(self, sender: Sender | None) -> bool:
@@ -216,7 +216,9 @@ class Preparer:
             items = Part(b"", data, len(data))
             self._hold([items], is_full=is_full)
             form = None if chunk.function is None else chunk.is_starred
-            series.shared = SharedChunk(series, parts, items, len(chunk.items), form, pickler.has_own_hooks)
+            series.shared = SharedChunk(
+                series, parts, items, len(chunk.items), form, pickler.has_own_hooks, self._is_metered
+            )
             if self._own.uses_loky:
                 series.shared.originals = list(map(chunk.get_invocation, range(len(chunk.items))))
 

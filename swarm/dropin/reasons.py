@@ -209,6 +209,18 @@ CHANGED_ARGUMENT: Final = Obstacle(
     "its chunk shares an object that a worker may have changed",
     "To let workers help, give each call its own copy, or pass a chunksize.",
 )
+UNCHECKED_ARGUMENT: Final = Obstacle(
+    "older worker",
+    "it may return an object that its chunk shares, which an older worker cannot check",
+    "Ask the worker's owner to upgrade task-swarm.",
+    is_final=True,
+)
+RETURNED_ARGUMENT: Final = Obstacle(
+    "argument",
+    "its result may refer to an object that its chunk shares, and so cannot be compared with a worker's",
+    "To let workers help, return a copy.",
+    spoils_others=True,
+)
 LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
 REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}")
 DIFFERENT_RESULT: Final = Obstacle(

@@ -46,7 +46,7 @@ class Router:
         """Return whether workers may have a call."""
         if call.is_staying or not call.is_prepared:
             return False
-        if call.shared is not None and call.offset > call.shared.changed_at:
+        if call.repeated:
             return False  # only the own lane can restore the objects that it shares
         return self.admits_function(call.context.name)
 

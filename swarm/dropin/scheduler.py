@@ -492,16 +492,17 @@ class Scheduler:
             (self._staying if is_staying else self._waiting).extendleft(reversed(unfinished))
 
     def _abandon(self, calls: Sequence[Call], error: BaseException) -> None:
-        self._retire(calls, None, 0.0)
+        self._retire([call for call in calls if call.shared is None], None, 0.0)
         for call in calls:
+            if call.shared is not None:  # an earlier group may yet deliver its value
+                call.shared.held[call] = functools.partial(self._read, [(call, lambda: (False, error))], None, 0.0)
+                call.shared.release()
+                continue
             with contain_callback_errors():
                 if isinstance(error, CancelledError):
                     call.cancel()
                 else:
                     call.finish(False, error)
-            if call.shared is not None:
-                call.shared.remove(call, is_success=False)
-                call.shared.release()
         if self._is_closed or self._waiting or self._staying:
             self._advance()
 

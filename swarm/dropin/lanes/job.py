@@ -409,14 +409,19 @@ class JobLane(Lane):
         shared.record(bool(outcomes.is_unchanged))
         start = group.calls[0].offset
         count = outcomes.count
-        if not (outcomes.is_unchanged or all(map(outcomes.has_value, range(count)))):
-            if self._swarm.gaps is not None and self._swarm.are_isolated:
+        can_repeat = self._swarm.gaps is not None and self._swarm.are_isolated
+        if not all(map(outcomes.has_value, range(count))):
+            if can_repeat:
                 return False  # to confirm the exception, the own lane needs the earlier calls too
             count = shared.size - start  # the exception ends the chunk
-        if outcomes.is_unchanged is None and outcomes.has_objects:
+        if outcomes.is_unchanged is None and outcomes.has_objects(outcomes.count - 1):
+            if self._swarm.gaps is not None:
+                self._router.keep_call(group.name, reasons.UNCHECKED_ARGUMENT)
+            if can_repeat:
+                return False
             self._router.add_caveat(
                 f"if {group.name}() returns an object that its chunk shares, an older worker omits later changes.",
-                "Ask the worker's owner to upgrade task-swarm.",
+                reasons.UNCHECKED_ARGUMENT.remedy,
             )
         if shared.accept(start, count, outcomes.is_unchanged):
             return True

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from typing import Any, Final
 
 from swarm.content.dropin_format import split_verdict
-from swarm.dropin.calls import Call, SharedChunk, index_parts
+from swarm.dropin.calls import SharedChunk, index_parts
 from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.hooks import search_libraries
@@ -21,7 +21,7 @@ from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, SharedCalls, 
 from swarm.dropin.lanes.base import Finish, Group, Outcome
 from swarm.dropin.lanes.processes import Done, ProcessLane
 from swarm.dropin.names import unwrap_partial
-from swarm.dropin.notices import warn_of_divided_chunk
+from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.reducers import Reductions, repeat_in_loky
 from swarm.dropin.pickles.script import read_script
@@ -110,7 +110,12 @@ class OwnLane(ProcessLane):
         uses_loky = self.uses_loky  # another thread may give up loky meanwhile
         layers = () if uses_loky else self.list_layers(program)
         key = None
-        if first.is_prepared and not _count_repeated(first):
+        if first.repeated:
+            NOTICES.add(
+                f"Results may differ: finished calls of {group.name}() run again, with their output and files, "
+                "to restore an object that their chunk shares."
+            )
+        elif first.is_prepared:
             key = (_LOKY_JOB if uses_loky else self._job, next(_numbers))
             self._recorder.record_sent(key, group.calls)
         calls = self._pack(group, uses_loky=uses_loky)
@@ -146,7 +151,7 @@ class OwnLane(ProcessLane):
     def _pack(self, group: Group, *, uses_loky: bool) -> Any:
         first = group.calls[0]
         if shared := first.shared:
-            start = first.offset - _count_repeated(first)
+            start = first.offset - first.repeated
             if uses_loky:
                 return Chunk(shared.originals[start:])
             stop = shared.size if group.limit_s is None else first.offset + group.count
@@ -187,7 +192,7 @@ class OwnLane(ProcessLane):
     def _finish_shared(self, group: Group, key: TaskKey | None, shared: SharedChunk, entries: list[Any]) -> list[Any]:
         """Return the values from a group's first call on, and deliver any that lie beyond its last."""
         first = group.calls[0]
-        values, is_unchanged = split_verdict(entries[_count_repeated(first) :])
+        values, is_unchanged = split_verdict(entries[first.repeated :])
         shared.record(is_unchanged)
         if len(values) > group.count:
             if key is not None:
@@ -197,11 +202,6 @@ class OwnLane(ProcessLane):
                 warn_of_divided_chunk(group.name)
             first.receiver.finish_many(first.index + group.count, values[group.count :])
         return values
-
-
-def _count_repeated(call: Call) -> int:
-    """Return the number of finished calls that must run again before a call, to restore the objects that they share."""
-    return 0 if call.shared is None else max(0, call.offset - call.shared.changed_at)
 
 
 def _call_when_done(future: Future[Any], callback: Callable[[Future[Any]], None]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pickle
 import traceback
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
 
@@ -17,11 +17,11 @@ from swarm.content.dropin_format import ERROR, split_verdict
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
-from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import unpack_result
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.pickles.parts import holds_state
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.caches import find_cache
 from swarm.dropin.receiving.gaps import Gaps
@@ -186,12 +186,16 @@ class Outcomes:
         elif not self._is_judged:
             self._is_judged = True
             self._value_gap = gaps.judge_value(self.result)
-        gap = gap or self._value_gap
-        if gap is None and self._files is not None:
-            gap = gaps.judge_files(self.result, self._files.find_obstacle(index))
+            if self.is_unchanged is not None:  # a later call could not run again without those before it
+                self._value_gap = self._value_gap or self._judge_files(gaps, range(index + 1, self.count))
+        gap = gap or self._value_gap or self._judge_files(gaps, [index])
         if gap is not None:
             gaps.router.keep_call(self._route.name, gap)
             raise NeedsThisMachine
+
+    def _judge_files(self, gaps: Gaps, indexes: Iterable[int]) -> Obstacle | None:
+        obstacles = () if self._files is None else map(self._files.find_obstacle, indexes)
+        return next(filter(None, (gaps.judge_files(self.result, obstacle) for obstacle in obstacles)), None)
 
     def list_files(self, index: int) -> list[Stored]:
         return [] if self._files is None else self._files.list_files(index)
@@ -218,9 +222,9 @@ class Outcomes:
                 cause = escape_line(str(error)) + f"\n{error.hint}"
             NOTICES.add(f"A call of {name}() failed:\n\t{cause:.500}", key=f"{name} failed")
 
-    @property
-    def has_objects(self) -> bool:
-        return not SCALAR_TYPES.issuperset(map(type, self._entries))
+    def has_objects(self, count: int) -> bool:
+        """Return whether the results of the first calls may have something that a later call can change."""
+        return any(map(holds_state, self._entries[:count]))
 
     def has_value(self, index: int) -> bool:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None

@@ -90,6 +90,8 @@ class Sampler:
         """Note a group that the own lane is starting, and return the function that must get its outcome."""
         if not group.calls[0].is_prepared or not self.is_pending(group.name):
             return finish
+        if group.calls[0].repeated:  # a worker would start with other objects
+            return finish
         _evidence[group.name].calls += len(group.calls)
         self._candidates[group] = time.time_ns()
         if group.name in self._bases:
@@ -175,7 +177,8 @@ class Sampler:
             return
         if differences:
             POOLS.differing.add(function)
-            self._pool.router.keep_call(function, reasons.DIFFERENT_RESULT.about(*differences[0].show()))
+            obstacle = reasons.DIFFERENT_RESULT.about(*differences[0].show())
+            self._pool.router.keep_call(function, reasons.RETURNED_ARGUMENT if sample.may_be_shared else obstacle)
         evidence.is_decided = True  # this releases the held outcomes, so it follows the verdict
         POOLS.unchecked.discard(function)
         self._bases.pop(function, None)  # its arguments may be large

@@ -57,12 +57,14 @@ class Sample:
     Attributes:
         differences: The parts in which all copies so far differ from it.
         is_random: They may do so by chance.
+        may_be_shared: Its value may show the changes of later calls in its chunk, which its copies lack.
     """
 
     def __init__(self, sender: Sender, shipment: Shipment, group: Group, started_ns: int) -> None:
         assert isinstance(shipment.route, SentPickledRoute)  # noqa: S101 -- only other machines help the own lane
         self.differences: list[Difference] = []
         self.is_random = False
+        self.may_be_shared = False
         self._sender: Final = sender
         self._shipment: Final = shipment
         # A pickle could act on this machine, as the own call's result may do.
@@ -102,7 +104,9 @@ class Sample:
 
     def is_equal(self) -> bool:
         """Wait for both lanes, and compare their runs."""
-        self._copies.append(_read_copy(self._wait_for_first(), 0))
+        outcomes = self._wait_for_first()
+        self.may_be_shared = self._call.shared is not None and not outcomes.is_unchanged and outcomes.has_objects(1)
+        self._copies.append(_read_copy(outcomes, 0))
         self._compare(is_random=False)
         return not self.differences
 

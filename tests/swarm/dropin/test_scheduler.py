@@ -9,14 +9,16 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.api.results import Result
+from swarm.content.dropin_format import CHANGED, UNCHANGED
 from swarm.dropin.calls import Call, Context, FutureReceiver, Series, SharedChunk
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Lane, Outcome
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.placement import Placement
-from swarm.dropin.reasons import NeedsThisMachine
-from swarm.dropin.receiving.routes import LocalPickledRoute
+from swarm.dropin.reasons import SILENT, NeedsThisMachine
+from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.receiving.routes import LocalPickledRoute, Outcomes
 from swarm.dropin.routing import Router
 from swarm.dropin.scheduler import Scheduler
 from swarm.functions.definitions import define_plain
@@ -300,8 +302,9 @@ def test_the_rest_of_a_fixed_chunk_follows_a_discarded_call():
     assert ([len(group.calls) for group in own.running], workers.running) == ([3], {})
 
 
-def submit_shared(scheduler, count, *, is_divisible):
+def submit_shared(scheduler, count, *, is_divisible, is_metered=False):
     shared = SharedChunk(Series(is_divisible=is_divisible), [], Part(b"", b"", 0), count, False, is_opaque=False)
+    shared.is_metered = is_metered
     return submit(scheduler, count, chunksize=count, shared=shared)
 
 
@@ -324,6 +327,53 @@ def test_later_calls_of_such_a_chunk_neither_count_nor_run_here_before_the_earli
     assert [future.done() for future in futures] == [True, False, False]
     own.finish_first()
     assert [future.result(0) for future in futures] == ["workers", "own", "workers"]
+
+
+def test_a_paid_task_has_one_call_unless_it_may_have_to_finish_its_chunk():
+    workers = FakeLane("workers")
+    submit_shared(Scheduler(FakeLane("own"), workers), 4, is_divisible=None, is_metered=True)
+    (group,) = workers.running
+    assert (len(group.calls), group.limit_s) == (4, 0)
+    group.calls[0].shared.record(is_unchanged=True)
+    workers.finish_first(1)
+    assert [len(group.calls) for group in workers.running] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("is_superseded", [True, False])
+def test_a_later_group_fails_only_if_no_earlier_one_finishes_its_chunk(is_superseded):
+    workers = FakeLane("workers")
+    scheduler = Scheduler(FakeLane("own"), workers)
+    _, second = submit_shared(scheduler, 2, is_divisible=True)
+    group, finish = workers.running.popitem()
+    finish(BrokenProcessPool())
+    if is_superseded:
+        group.calls[0].shared.superseded_at = 1
+    workers.finish_first()
+    assert (second.done(), scheduler.unfinished) == (not is_superseded, 0)
+
+
+@pytest.mark.parametrize(
+    ("entries", "refused", "lane"),
+    [
+        ([(1, "a"), (2, "b")], None, "workers"),
+        ([[1], [1, 2]], None, "own"),  # an older worker gives no verdict
+        ([[1], [2], UNCHANGED], None, "workers"),
+        ([[1], [2], UNCHANGED], 1, "own"),
+        ([[1], [2], CHANGED], 1, "own"),
+    ],
+)
+def test_a_group_that_shares_objects_is_repeated_as_a_whole(monkeypatch, entries, refused, lane):
+    files = SimpleNamespace(find_obstacle={refused: SILENT}.get, apply=ignore)
+    monkeypatch.setattr(Outcomes, "_files", property(lambda _: files, ignore), raising=False)
+    monkeypatch.setattr(Route, "_unpack", lambda *_: "workers")
+    scheduler, tasks, _ = schedule(0)
+    swarm = scheduler._workers._swarm
+    swarm.are_isolated = True
+    swarm.gaps = Gaps(scheduler._workers._router, lambda _: True)
+    futures = submit_shared(scheduler, 2, is_divisible=None)
+    complete(*tasks, *entries)
+    drain(scheduler._own)
+    assert list_results(futures) == [lane, lane]
 
 
 def test_an_own_group_never_has_calls_of_two_chunks():
