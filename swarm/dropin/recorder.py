@@ -19,7 +19,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey
-from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
+from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 
@@ -157,11 +157,7 @@ class Recorder:
         call.position = self._position or 0
         _program.submitted += 1
         self.last_chunk = call.chunk
-        earlier = self.runs.take_call(call.key) if self.is_resumed else None
-        if earlier is None and call.shared is not None and self.is_resumed and self.runs.unchecked:
-            earlier = self.runs.take_unchecked_call(_compute_key(*pieces))
-            if earlier is None and len(call.shared.parts) > 1:  # those runs pickled shared arguments with each call
-                _unmatched.add(call.context.name)
+        earlier = self._take_earlier(call, pieces) if self.is_resumed else None
         if earlier is None:
             call.id = next(self.runs.ids)
             return
@@ -173,6 +169,14 @@ class Recorder:
             return
         valid = self._select_valid(call, [attempt for attempt in earlier.attempts if not objections[attempt]])
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
+
+    def _take_earlier(self, call: Call, pieces: Sequence[bytes]) -> EarlierCall | None:
+        earlier = self.runs.take_call(call.key)
+        if earlier is None and call.shared is not None and self.runs.unchecked:
+            earlier = self.runs.take_unchecked_call(_compute_key(*pieces))
+            if earlier is None and len(call.shared.parts) > 1:  # those runs pickled shared arguments with each call
+                _unmatched.add(call.context.name)
+        return earlier
 
     def _select_valid(self, call: Call, attempts: Sequence[Attempt]) -> list[Attempt]:
         """Return the attempts whose files and packages are unchanged, the latest first."""

@@ -93,8 +93,7 @@ class Runs:
             one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
         }
         self.changed_packages: Final[list[str | None]] = []
-        starts = (one for one in self.journal.records if isinstance(one, Started))
-        self.unchecked: Final = {run for run, one in enumerate(starts) if not one.checks_chunks}
+        self.unchecked: Final = _list_unchecked(self.journal.records)
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
         self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
         #: Equal calls have the same key, and each keeps its own result. The first to be submitted is last.
@@ -182,6 +181,11 @@ class Runs:
             return int(given)
         earlier = (record.hash_seed for record in self.journal.records if isinstance(record, Started))
         return next(earlier, random.SystemRandom().randrange(1, 2**32))
+
+
+def _list_unchecked(records: Sequence[Record]) -> set[int]:
+    starts = (record for record in records if isinstance(record, Started))
+    return {run for run, start in enumerate(starts) if not start.checks_chunks}
 
 
 def _is_delivery(record: Record) -> TypeGuard[Delivered | Witnessed]:
