@@ -57,6 +57,11 @@ def read_run(directory: Path, ending: str, stdout: str, stderr: str) -> Run:
     return Run([ending, *ordered["stdout"], *sorted(unordered)], "\n".join(ordered["stderr"]))
 
 
+def estimate_slowdown() -> float:
+    """Return the factor by which to extend durations. They suffice for up to two busy processes on each core."""
+    return max(1.0, os.getloadavg()[0] / (os.cpu_count() or 1) / 2)
+
+
 def kill_group(group: int) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(group, signal.SIGKILL)
@@ -85,7 +90,10 @@ class Runner:
     def write(self, program: Program) -> str:
         if program.mode == OWN_LANE:
             return program.write(program.short_pause_s)
-        return program.write(program.compute_pause_s(self.total_s))
+        total_s = self.total_s
+        if program.mode == BOTH_LANES:
+            total_s *= estimate_slowdown()
+        return program.write(program.compute_pause_s(total_s))
 
     def get_expected(self, program: Program) -> list[str]:
         source = program.write(0)
@@ -160,7 +168,7 @@ class Runner:
         )
         self._groups.add(process.pid)
         try:
-            streams = process.communicate(timeout=self.timeout_s)
+            streams = process.communicate(timeout=(self.total_s + self.timeout_s) * estimate_slowdown())
             ending = f"exit code: {process.returncode}"
         except subprocess.TimeoutExpired:
             kill_group(process.pid)
