@@ -37,6 +37,8 @@ SENDER_LABEL_PREFIX: Final = "code-from:"
 ISOLATED_LABEL: Final = "code-isolated"
 #: A worker has this label if its calls use the caller's own directory and environment.
 IN_PLACE_LABEL: Final = "sandbox:in-place"
+#: The worker says whether a drop-in's calls have changed the objects that their chunk shares.
+VERDICT_LABEL: Final = "sandbox:verdicts"
 #: A worker with this label reads ``Call.parts`` and ``TaskBody.arguments``.
 PARTS_LABEL: Final = "argument-parts"
 #: How screens describe the senders that a worker without such labels accepts.

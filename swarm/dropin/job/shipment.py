@@ -9,10 +9,11 @@ import attrs
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
+from swarm.content.calls import VERDICT_LABEL
 from swarm.content.dropin_format import add_format
-from swarm.dropin.calls import Call, index_parts
+from swarm.dropin.calls import Call, SharedChunk, index_parts
 from swarm.dropin.pickles.parts import Part
-from swarm.dropin.receiving.routes import PickledRoute
+from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.functions.definitions import Definition
 from swarm.pool.calls import Draft
@@ -56,7 +57,8 @@ def draft_group(
     if calls and (shared := calls[0].shared):
         # A worker of 0.5.0 ignores this. It cannot check the objects, so it must not stop early.
         needs_verdict = limit_s is not None or calls[-1].offset + 1 < shared.size
-        data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
+        if _asks_for_verdict(shared, route):
+            data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
         limit_s = None
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
@@ -73,6 +75,14 @@ def draft_group(
         max_calls_per_child=shipment.max_calls_per_child,
         summary=_summarize(calls) if calls else None,
     )
+
+
+def _asks_for_verdict(shared: SharedChunk, route: PickledRoute) -> bool:
+    """Return False if an earlier worker could take a paid or checked task.
+
+    Its answer would differ from the others', so an honest worker could be outvoted, or paid for a useless result.
+    """
+    return not shared.is_metered or isinstance(route, LocalPickledRoute) or VERDICT_LABEL in route.labels
 
 
 def _summarize(calls: Sequence[Call]) -> str:

@@ -19,7 +19,7 @@ import attrs
 from swarm.api.results import Result
 from swarm.code.copying import Copying, choose_copying
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, VERDICT_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL
@@ -228,8 +228,18 @@ class OtherMachines(SharedSwarm):
         support = self._count_suitable(run)
         if not support.workers:
             support = self._wait_for_workers(run)
+        self._require_verdicts(run, support)
         self._record_workers(support, functools.partial(self._succession.count_workers, run.client))
         return self.size
+
+    def _require_verdicts(self, run: Run, support: KindSupport) -> None:
+        """Keep a paid or checked job among workers that give verdicts, if all do. See ``_asks_for_verdict``."""
+        options = self.job_options
+        if not (options.reward_wei or options.is_spot_checked):
+            return
+        has_room = len(options.labels) + _OWN_LABELS < MAX_REQUIRED_LABELS
+        if has_room and self._count_suitable(run, VERDICT_LABEL).workers >= support.workers:
+            self._labels = (*self._labels, VERDICT_LABEL)
 
     def _wait_for_workers(self, run: Run) -> KindSupport:
         labels = self.job_options.labels

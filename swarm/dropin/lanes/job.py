@@ -425,6 +425,12 @@ class JobLane(Lane):
             )
         if shared.accept(start, count, outcomes.is_unchanged):
             return True
+        if shared.is_metered and outcomes.is_unchanged is not False:  # no change is known, and the task has been paid
+            self._router.add_caveat(
+                f"calls of {group.name}() share an object, but their chunk is too large for one task.",
+                reasons.CHANGED_ARGUMENT.remedy,
+            )
+            return True
         NOTICES.add(reasons.CHANGED_ARGUMENT.explain(f"A call of {group.name}()"))
         if not self._swarm.are_isolated:
             warn_of_divided_chunk(group.name)

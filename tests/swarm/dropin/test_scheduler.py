@@ -6,12 +6,14 @@ from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from types import SimpleNamespace
 
+import attrs
 import pytest
 
 from swarm.api.results import Result
-from swarm.content.dropin_format import CHANGED, UNCHANGED
+from swarm.content.calls import VERDICT_LABEL
+from swarm.content.dropin_format import CHANGED, UNCHANGED, add_format
 from swarm.dropin.calls import Call, Context, FutureReceiver, Series, SharedChunk
-from swarm.dropin.job.shipment import Shipment
+from swarm.dropin.job.shipment import Shipment, draft_group
 from swarm.dropin.lanes.base import Lane, Outcome
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.pickles.parts import Part
@@ -337,6 +339,19 @@ def test_a_paid_task_has_one_call_unless_it_may_have_to_finish_its_chunk():
     group.calls[0].shared.record(is_unchanged=True)
     workers.finish_first(1)
     assert [len(group.calls) for group in workers.running] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("labels", [(), (VERDICT_LABEL,)])
+def test_a_paid_task_asks_for_a_verdict_only_if_every_worker_gives_one(labels):
+    workers = FakeLane("workers")
+    submit_shared(Scheduler(FakeLane("own"), workers), 2, is_divisible=None, is_metered=True)
+    (group,) = workers.running
+    context = group.calls[0].context
+    route = SimpleNamespace(labels=labels, may_pickle=False, encode_arguments=lambda args, _: args)
+    shipment = attrs.evolve(context.shipment, route=SimpleNamespace(refresh=lambda: route))
+    _, data, *_, limit_s = draft_group(context.function, shipment, group.calls, group.limit_s).arguments
+    assert (data == add_format(pickle.dumps(pickle.loads(data)))) == (not labels)  # noqa: S301
+    assert limit_s is None
 
 
 @pytest.mark.parametrize("is_superseded", [True, False])
