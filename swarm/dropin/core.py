@@ -47,6 +47,8 @@ __all__: list[str] = []
 #: The calls for each process that may take the shortcut together. An executor's could otherwise be cancelled.
 _POOL_WINDOW: Final = 64
 _EXECUTOR_WINDOW: Final = 8
+#: The clock ends at once, unless it is blocked by the program's input.
+_CLOCK_EXIT_S: Final = 0.2
 
 
 class _Ending(NamedTuple):
@@ -54,6 +56,8 @@ class _Ending(NamedTuple):
 
     is_awaited: bool
     has_job: bool
+    finalizer: weakref.finalize[..., Core]
+    clock: threading.Thread | None
 
 
 _schedulers: Final[weakref.WeakKeyDictionary[Scheduler, _Ending]] = weakref.WeakKeyDictionary()
@@ -117,6 +121,7 @@ class Core:
         self._shares_objects = False
         self._sender: Sender | None = None
         self._helpers: HelperLane | None = None
+        self._clock: threading.Thread | None = None
         self._start_own(is_pool=is_pool)  # a fork must not copy the locks of the following threads
         self.scheduler: Final = self._create_scheduler()
         self._holder: Final = _Holder(self._lock, self._program, self._sender or self._helpers, placement)
@@ -126,8 +131,9 @@ class Core:
         self._planner: Final = Planner(self.scheduler, self.own, self._preparer, is_resumed=options.resumes)
         self.scheduler.on_idle = self._holder.note_idle
         close_soon = functools.partial(_close_soon, self.scheduler, self._holder)
-        weakref.finalize(self, close_in_process, os.getpid(), close_soon).atexit = False
-        _schedulers[self.scheduler] = _Ending(is_awaited, has_job=self._sender is not None)
+        finalizer = weakref.finalize(self, close_in_process, os.getpid(), close_soon)
+        finalizer.atexit = False
+        _schedulers[self.scheduler] = _Ending(is_awaited, self._sender is not None, finalizer, self._clock)
         POOLS.count += 1
         POOLS.own_processes = self.own.size
 
@@ -270,7 +276,8 @@ class Core:
         if self._sender is not None:
             self._sender.dispatcher.on_poll = scheduler.poll
         else:
-            threading.Thread(target=scheduler.run_clock, name="pool_clock", daemon=True).start()
+            self._clock = threading.Thread(target=scheduler.run_clock, name="pool_clock", daemon=True)
+            self._clock.start()
         if self._helpers is not None:
             self._helpers.on_poll = scheduler.poll
         return scheduler
@@ -428,19 +435,40 @@ def _finish_at_exit(*, has_threads: bool = True) -> None:
     """End the pools. While other threads may still use one that needs no job, it is left open, as a standard one is."""
     error = getattr(sys, "last_value", None)
     ending = [
-        (scheduler, one.is_awaited)
+        (scheduler, one)
         for scheduler, one in list(_schedulers.items())
         if one.is_awaited or one.has_job or not has_threads
     ]
-    for scheduler, is_awaited in ending:
+    for scheduler, one in ending:
         del _schedulers[scheduler]
-        if not is_awaited:
+        if not one.is_awaited:
             scheduler.terminate()
         elif isinstance(error, KeyboardInterrupt):
             _interrupt(scheduler, error)
-    for scheduler, _ in ending:
+    for scheduler, one in ending:
         scheduler.close()
         scheduler.wait()
+        # Python flushes the script's open files only if nothing else refers to them.
+        if detached := one.finalizer.detach():
+            detached[0].release()
+        if one.clock is not None:
+            one.clock.join(_CLOCK_EXIT_S)
+
+
+def _ensure_finalizers() -> None:
+    """Let Python finalise the script's globals even if one of our threads or caches still has a function of it.
+
+    Python clears the modules that survive its last collection, the newest first, and each from its first name on.
+    """
+    has_job = "swarm.dropin.sending.sender" in sys.modules
+    has_threads = POOLS.count > 0 and threading.active_count() > 1
+    if not (has_job or has_threads):
+        return
+    main = sys.modules["__main__"] = sys.modules.pop("__main__")
+    namespace = vars(main)
+    for name in reversed(list(namespace)):  # a finaliser may use the names that were bound before its object
+        namespace[name] = namespace.pop(name)
+    namespace["__swarm_main__"] = main  # the module now lives as long as its globals
 
 
 def finish_first_at_exit() -> None:
@@ -456,5 +484,6 @@ def _register_exit_again() -> None:
 
 watch_imports()
 finish_first_at_exit()
+atexit.register(_ensure_finalizers)
 atexit.register(_finish_at_exit, has_threads=False)
 os.register_at_fork(after_in_child=_schedulers.clear)

@@ -139,8 +139,10 @@ class Pool(multiprocessing.pool.Pool):
 
     def terminate(self) -> None:
         """Stop the unfinished calls."""
+        was_terminated = self._state == TERMINATE
         super().terminate()
-        self._core.terminate()
+        if not was_terminated:  # a __del__ method may repeat this while Python exits, when our modules are gone
+            self._core.terminate()
 
     def join(self) -> None:
         """Wait for the calls. ``close`` or ``terminate`` must come first."""
@@ -189,11 +191,13 @@ class Pool(multiprocessing.pool.Pool):
 
     @staticmethod
     def _terminate_pool(*state: Any) -> None:
-        """End the base class's threads without waiting, because one may be blocked by the input of ``imap``."""
+        """End the base class's threads. Nothing waits for the task handler, which the input of ``imap`` may block."""
         *_, notifier, worker_handler, task_handler, result_handler, _cache = state
         for thread in (worker_handler, task_handler, result_handler):
             thread._state = TERMINATE
         notifier.put(None)
+        if worker_handler is not threading.current_thread():
+            worker_handler.join()
 
     def _put(self, tasks: Iterable[_Task], set_length: Callable[[int], None] | None) -> None:
         self._is_unused = False

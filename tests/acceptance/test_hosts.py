@@ -221,3 +221,17 @@ def test_without_a_working_place_calls_run_here_unless_that_is_forbidden(caller)
     assert "failed: no such partition" in alone.stderr
     assert "failed: cannot run no-such-program" in alone.stderr
     assert "error: every place of --on has failed" in alone.stderr
+
+
+def test_a_file_that_the_script_never_closes_is_complete(caller):
+    source = """
+        import multiprocessing
+        def start():
+            pass
+        out = open("out.txt", "w")
+        pool = multiprocessing.Pool(2, start)
+        print(pool.map(abs, [-1, -2]), file=out)
+        """
+    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": source})
+    assert (caller.directory / "out.txt").read_text() == "[1, 2]\n"
+    assert "Traceback" not in done.stderr

@@ -1,5 +1,7 @@
 """Without a login, pools start, fail and end as they do under ``python``."""
 
+import pytest
+
 from tests.acceptance.test_own_lane import environment, user
 
 __all__ = ["environment", "user"]
@@ -208,3 +210,35 @@ def test_new_interpreters_can_import_this_project(user):
             multiprocessing.get_context("forkserver").Process(target=print, args=[2]).start()
         """)
     assert (done.stdout, done.stderr) == ("1\n2\n", "")
+
+
+@pytest.mark.parametrize("ending", ["pass", "pool.terminate()"])
+def test_the_globals_of_the_script_are_finalized_at_exit(user, ending):
+    user.compare(f"""
+        import multiprocessing, os
+        class Owner:
+            def __del__(self):
+                pool.terminate()
+                os.write(2, b"finalized")
+        def start():
+            pass
+        unclosed = open(os.dup(1), "w")
+        pool = multiprocessing.Pool(2, start)
+        owner = Owner()
+        print(pool.map(abs, [-1, -2]), file=unclosed)
+        {ending}
+        """)
+
+
+def test_ending_a_pool_with_unsent_calls_raises_no_sigpipe(user):
+    done = user.run("""
+        import multiprocessing, signal, time
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        with multiprocessing.Pool(1) as pool:
+            pool.apply_async(time.sleep, [60])
+            pool.apply_async(len, [bytes(1_000_000)])
+            time.sleep(0.2)
+        time.sleep(0.2)
+        print("done")
+        """)
+    assert (done.returncode, done.stdout) == (0, "done\n")

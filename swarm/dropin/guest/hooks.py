@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import copyreg
 import functools
@@ -181,3 +182,6 @@ def _list_members(value: Any, modules: Collection[str]) -> Collection[Any]:
     if issubclass(kind, (dict, list, tuple, *_HOLDERS)) or getattr(kind, "__module__", "") in modules:
         return gc.get_referents(value)
     return ()
+
+
+atexit.register(_search_modules.cache_clear)  # it would delay the finalisers of the script's globals

@@ -116,7 +116,8 @@ class ProcessLane(Lane):
             if self._receiver.ident is None and not self._is_closed:
                 for child in self._children:
                     _send(child.link, bytes([child.failures]))
-                threading.Thread(target=self._send_outbox, name="pool_tasks", daemon=True).start()
+                arguments = (self._outbox, self._writer)
+                threading.Thread(target=_send_outbox, args=arguments, name="pool_tasks", daemon=True).start()
                 self._receiver.start()
 
     def submit(self, function: str, task: Task, layers: Sequence[bytes], done: Done) -> None:
@@ -168,6 +169,8 @@ class ProcessLane(Lane):
         """Wait until the processes have ended, after ``close`` or ``abort``."""
         if self._context is not None and self._receiver is not threading.current_thread():
             self._ended.wait()
+            if self._receiver.is_alive():  # it refers to the initializer, and so to the script's globals
+                self._receiver.join()
 
     @abc.abstractmethod
     def _choose_start(self) -> tuple[Any, Setup]:
@@ -202,13 +205,6 @@ class ProcessLane(Lane):
         self._selector.register(process.sentinel, selectors.EVENT_READ, child)
         if self._receiver.ident is not None:
             _send(link, bytes([failures]))
-
-    def _send_outbox(self) -> None:
-        with self._writer:
-            while (message := self._outbox.get()) is not None:
-                _send(self._writer, message)
-                del message  # it may be large
-                self._outbox.task_done()
 
     def _receive(self) -> None:
         """Handle the children's messages and exits. Until the pool is closed, there is always a child."""
@@ -297,6 +293,15 @@ class ProcessLane(Lane):
     def _fail_all(self) -> None:
         for number in list(self._pending):
             self._answer(number, BrokenProcessPool(self.breakage) if self.breakage else CancelledError())
+
+
+def _send_outbox(outbox: queue.Queue[bytes | None], writer: Connection) -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])  # the program may have restored its default action
+    with writer:
+        while (message := outbox.get()) is not None:
+            _send(writer, message)
+            del message  # it may be large
+            outbox.task_done()
 
 
 def _send(connection: Connection, message: bytes) -> None:

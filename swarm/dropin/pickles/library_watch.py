@@ -6,6 +6,7 @@ code of the program or of a library.
 
 from __future__ import annotations
 
+import atexit
 import collections
 import contextlib
 import functools
@@ -53,6 +54,7 @@ def watch_imports() -> None:
         _note_import(self._name)
 
     manager.__exit__ = finish_import
+    atexit.register(_containers.clear)  # its copy of sys.modules would delay the finalisers of the script's globals
     for module in list(sys.modules):
         _note_import(module)
 

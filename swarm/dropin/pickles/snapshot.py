@@ -6,6 +6,7 @@ values. It pickles only harmless ones itself, and leaves the others to its *bran
 
 from __future__ import annotations
 
+import atexit
 import collections
 import contextlib
 import functools
@@ -280,3 +281,6 @@ def _is_own_module(name: str, module: ModuleType) -> bool:
         return False
     found = identify(name, spec)
     return found is not None and found.distribution is None
+
+
+atexit.register(_is_own_module.cache_clear)  # it would delay the finalisers of the script's globals

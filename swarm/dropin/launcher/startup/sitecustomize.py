@@ -1,5 +1,6 @@
 """The module that Python runs before the program of ``swarm python``, because its directory is on ``PYTHONPATH``."""
 
+import atexit
 import gc
 import importlib
 import importlib.util
@@ -55,7 +56,8 @@ def _load_drop_ins(imports: ModuleType, runtime: str) -> ModuleType:
     gc.disable()  # imports leave almost none
     imports.install(runtime, directory)
     module = importlib.import_module("swarm.dropin.launcher.replacing")
-    gc.freeze()  # later collections, and the one at exit, then skip our modules
+    gc.freeze()  # later collections then skip our modules
+    atexit.register(gc.unfreeze)  # that has also frozen the script's globals, whose open files must be flushed
     if collects_garbage:
         gc.enable()
     return module
