@@ -233,6 +233,7 @@ if __name__ == "__main__":
 SAMPLES = {
     "value": ("return {'n': number, 'mode': os.getpgrp() == GROUP, 'noise': random.random()}", "the result['mode'] is"),
     "file": ("path.write_text(f'id\\n{os.getpgrp() == GROUP}')", ", line 2 is here: 'True' on a worker: 'False'"),
+    "changed argument": ("seen.append(1); return [len(seen), os.getpgrp() == GROUP]", "the result[1] is"),
     "output": ("os.getpgrp() == GROUP and path.write_text('id')", "on a worker: not written"),
     "harmless": ("path.exists() or path.touch() or (new := 1); return new, os.getpid(), HOST(), time.time()", None),
 }
@@ -242,9 +243,9 @@ SAMPLES = {
 def test_results_of_workers_count_only_after_one_call_has_been_compared(caller, sample):
     statements, difference = SAMPLES[sample]
     source = f"""
-import itertools, random
+import functools, itertools, random
 GROUP, HOST = os.getpgrp(), socket.gethostname
-def f(number):
+def f(seen, number):
     time.sleep(0.1)
     print(f"{{number}} {{HOST()}}\\n", end="", flush=True)
     print(number, HOST(), file=open("results/log", "a"))
@@ -254,7 +255,7 @@ os.mkdir("results")
 pools = sys.modules["swarm.dropin.counts"].POOLS
 with multiprocessing.Pool(2) as pool:
     for start in itertools.count(step=40):
-        list(pool.imap(f, range(start, start + 40)))
+        list(pool.imap(functools.partial(f, []), range(start, start + 40)))
         if pools.differing or (pools.applied and not pools.unchecked):
             break
 """

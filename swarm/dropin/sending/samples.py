@@ -116,7 +116,8 @@ class Sample:
         assert route.bundle and route.code  # noqa: S101, PT018
         code = msgspec.structs.replace(route.code, bundle=route.bundle.add_version())
         route = attrs.evolve(route, code=code, bundle=None)
-        outcomes = self._start([self._call, self._call], route, reports_randomness=True)()
+        second = attrs.evolve(self._call, chunk=self._call.chunk + 1)  # it must not see the first one's arguments
+        outcomes = self._start([self._call, second], route, reports_randomness=True)()
         self._copies.extend((_read_copy(outcomes, 0), _read_copy(outcomes, 1)))
         state = self._call.context.globals.state
         has_generator = bool(state.generators) or "Random" in state.names  # the worker does not observe those
