@@ -16,6 +16,7 @@ import operator
 import os
 import sys
 from collections.abc import Collection, Container, Iterable, Iterator
+from types import GetSetDescriptorType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
@@ -37,6 +38,8 @@ _PLAIN_TYPES: Final = SCALAR_TYPES | {*_CONTAINER_TYPES, bytes, frozenset, tuple
 _bindings: Final[dict[str, dict[str, Any]]] = collections.defaultdict(dict)
 #: The variable of each container within those, the container and its copy, by its ID.
 _containers: Final[dict[int, tuple[Variable, Any, Any]]] = {}
+#: The same for the attributes of libraries' own objects, such as ``reprlib.aRepr``. The copy has only the scalars.
+_objects: Final[dict[int, tuple[Variable, dict[str, Any], dict[str, Any]]]] = {}
 #: The modules that the unfinished import of a package may still change.
 _pending: Final[dict[str, list[str]]] = {}
 
@@ -55,6 +58,7 @@ def watch_imports() -> None:
 
     manager.__exit__ = finish_import
     atexit.register(_containers.clear)  # its copy of sys.modules would delay the finalisers of the script's globals
+    atexit.register(_objects.clear)
     for module in list(sys.modules):
         _note_import(module)
 
@@ -72,6 +76,7 @@ def list_changed(_snapshot: object = None, unused: Container[str] = ()) -> list[
     for variable, container, old in list(_containers.values()):
         if variable.module in bindings and _has_changed(container, old):
             changed.append(variable)
+    changed += _list_changed_attributes(unused)
     return [one for one in dict.fromkeys(changed) if is_library(one) and "cache" not in one.path[0].lower()]
 
 
@@ -111,10 +116,37 @@ def _note_import(module: str) -> None:
 
 def _record(module: str) -> None:
     for name, value in dict(get_namespace(module)).items():
-        if name[0] != "_" and (type(value) in _PLAIN_TYPES or issubclass(type(value), dict)):
+        if name[0] == "_":
+            continue
+        if type(value) in _PLAIN_TYPES or issubclass(type(value), dict):
             _bindings[module][name] = value
             if type(value) not in SCALAR_TYPES:
                 _record_items(Variable(module, (name,), is_named=False), value)
+        elif str(type(value).__module__).partition(".")[0] == module.partition(".")[0]:
+            _record_attributes(Variable(module, (name,), is_named=False), value)
+
+
+def _record_attributes(variable: Variable, value: object) -> None:
+    if id(value) in _objects or issubclass(type(value), type) or not _has_plain_namespace(type(value)):
+        return
+    namespace = object.__getattribute__(value, "__dict__")
+    scalars = {name: one for name, one in namespace.items() if name[0] != "_" and type(one) in SCALAR_TYPES}
+    _objects[id(value)] = variable, namespace, scalars
+
+
+def _has_plain_namespace(kind: type) -> bool:
+    """Return whether reading an object's ``__dict__`` runs no code. That of a lazy proxy is a property."""
+    descriptors = (vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base))
+    return type(next(descriptors, None)) is GetSetDescriptorType
+
+
+def _list_changed_attributes(unused: Container[str]) -> Iterator[Variable]:
+    for variable, namespace, scalars in list(_objects.values()):
+        if variable.module.partition(".")[0] not in unused:
+            for name, old in scalars.items():
+                new = namespace.get(name, old)
+                if new is not old and type(new) in SCALAR_TYPES:
+                    yield variable._replace(path=(*variable.path, name))
 
 
 def _record_items(variable: Variable, value: Any) -> None:
@@ -165,12 +197,14 @@ def _had_items(variable: Variable) -> bool:
 
 @functools.cache
 def _is_managed(variable: Variable) -> bool:
-    """Return whether a function of a variable's own package changes it."""
-    name = variable.path[0]
+    """Return whether a function of a variable's own package changes it. A constructor only sets the default."""
+    name = variable.path[-1]
     for module in list_modules(variable):
         if name.encode() not in read_module(module):
             continue
         for function in {one for member in list(get_namespace(module).values()) for one in list_functions(member)}:
+            if len(variable.path) > 1 and function.__name__ == "__init__":
+                continue
             if name in function.__code__.co_names and function.__module__ == module:
                 uses = list_function_uses(function.__code__)
                 if any(use.path[-1] == name and use.action in (Action.ASSIGN, Action.CHANGE) for use in uses):

@@ -133,7 +133,7 @@ from swarm.dropin.pickles import library_watch
 from swarm.dropin.pickles.library_changes import find_changes
 library_watch.watch_imports()
 sys.path.append(sys.path[0] + "/site-packages")
-import lib
+import lib, reprlib
 
 def apply(options, key, value):
     options[key] = value
@@ -146,6 +146,7 @@ apply(lib.PATHS, 0, "Summer2024")
 mock.patch.object(lib, "LIMIT", 2).start()
 for name, value in {"api_key": 4711, "account": "tiger", "connection": "correct horse", "UNCHANGED": 1}.items():
     setattr(lib, name, value)
+apply(vars(reprlib.aRepr), "maxlist", 3)
 lib.hush()
 lib.load("data")
 lib.open_window()
@@ -287,7 +288,7 @@ def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, argu
 
 def test_values_show_the_changes_that_no_statement_names_and_only_published_texts_are_sent(tmp_path):
     write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": VALUES})
-    sent = ["lib.LIMIT", "lib.MODES quiet", "lib.OPTIONS nested depth", "lib.OPTIONS style"]
+    sent = ["lib.LIMIT", "lib.MODES quiet", "lib.OPTIONS nested depth", "lib.OPTIONS style", "reprlib.aRepr.maxlist"]
     secret = ["lib.ALIASED opensesame", "lib.PATHS", "lib.account", "lib.api_key", "lib.connection"]
     assert run(tmp_path, "main.py") == dict.fromkeys(sent, False) | dict.fromkeys(secret, True)
 
