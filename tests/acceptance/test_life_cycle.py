@@ -242,3 +242,17 @@ def test_ending_a_pool_with_unsent_calls_raises_no_sigpipe(user):
         print("done")
         """)
     assert (done.returncode, done.stdout) == (0, "done\n")
+
+
+def test_the_error_for_an_unpicklable_result_shows_it_after_one_attempt(user):
+    user.compare("""
+        import dataclasses, multiprocessing
+        @dataclasses.dataclass
+        class Handle:
+            attempts: int = 0
+            def __reduce__(self):
+                self.attempts += 1
+                raise TypeError("a handle cannot be pickled")
+        with multiprocessing.Pool(1) as pool:
+            pool.apply_async(Handle, error_callback=print).wait()
+        """)

@@ -436,8 +436,11 @@ def _end_task(
     """Record a task, and return the pickle of its values if that was needed."""
     data = None
     if values and not witness.budget.is_spent:
-        try:  # noqa: SIM105 -- a context manager costs more than a small pickle
+        try:
             data = pickle_values(values)
+        except multiprocessing.pool.MaybeEncodingError:  # type: ignore[attr-defined]
+            witness.end_task()
+            raise  # sending the values would run their hooks again
         except Exception:  # noqa: BLE001, S110 -- sending the values reports it
             pass
     is_kept = data is not None and len(data) < _MIN_SAVED_BYTES + took_s * _MAX_SAVED_BYTES_PER_S
@@ -462,13 +465,13 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
     try:
         return pickle_as_standard(values, setup.dill_pickler)
     except Exception as exc:
-        with contextlib.suppress(Exception):
-            return dumps(values)
-        if setup.is_pool:
+        error = exc
+        if setup.is_pool:  # its message shows the values, which the next attempt could change
             error = multiprocessing.pool.MaybeEncodingError(exc, values)  # type: ignore[attr-defined]
             vars(error)[FROM_VALUES] = type(values) is list
-            raise error from None
-        raise
+    with contextlib.suppress(Exception):
+        return dumps(values)
+    raise error
 
 
 def _pickle_in_fork(pickle_values: Callable[[list[Any]], bytes], values: list[Any]) -> bytes:
