@@ -464,7 +464,7 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
         return pickle.dumps(values, pickle.HIGHEST_PROTOCOL)
     try:
         return pickle_as_standard(values, setup.dill_pickler)
-    except Exception as exc:
+    except Exception as exc:  # noqa: BLE001 -- it is raised below
         error = exc
         if setup.is_pool:  # its message shows the values, which the next attempt could change
             error = multiprocessing.pool.MaybeEncodingError(exc, values)  # type: ignore[attr-defined]
