@@ -244,7 +244,7 @@ def list_referents(value: object) -> Iterator[object]:
         visited.add(id(one))
         yield one
         if type(one) is FunctionType:
-            visited.update((id(one.__globals__), id(one.__builtins__)))  # type: ignore[attr-defined]
+            visited.update((id(one.__globals__), id(one.__builtins__)))  # type: ignore[attr-defined, unused-ignore]
         if not issubclass(type(one), type) or is_own(str(one.__module__)):
             pending += filter(gc.is_tracked, gc.get_referents(one))
 
