@@ -34,7 +34,15 @@ _REPEAT_HINT: Final = "If that could affect the results, run the program without
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(
-    runs=None, trackers={}, generators=set(), submitted=0, valid=0, reused=0, is_explained=False, local_runs=set()
+    runs=None,
+    trackers={},
+    generators=set(),
+    submitted=0,
+    valid=0,
+    reused=0,
+    is_explained=False,
+    local_runs=set(),
+    announced_count=None,
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
@@ -89,6 +97,7 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
         total = number_of(_program.submitted, "result", grouped=True)
         if is_early:
             total += " so far"
+        _program.announced_count = None if is_early else (_program.reused, _program.submitted)
         NOTICES.add(f"Reusing {_program.reused:,} of {total}; {changes}.")
     elif causes:
         explain(changes, causes[names[0]])
@@ -299,6 +308,8 @@ def _summarize(runs: Runs) -> None:
     NOTICES.add_names("A run was killed during an append, so check these files for duplicate lines", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
         NOTICES.add(describe_repetition(min(_program.generators)))
+    if _program.announced_count == (_program.reused, _program.submitted):
+        return
     if _program.reused:
         NOTICES.add(
             f"Reused the results of {_program.reused:,} of {number_of(_program.submitted, 'call', grouped=True)}."

@@ -135,7 +135,9 @@ class Runner:
         (directory / "kill").unlink()
         run = self._run([*command, "--resume"], directory)
         if was_killed:
-            run.reused_calls = max(map(int, re.findall(r"Reused the results? of (\d+)", run.messages)), default=0)
+            run.reused_calls = max(
+                map(int, re.findall(r"(?:Reused the results? of|Reusing) (\d+)", run.messages)), default=0
+            )
         return run
 
     @contextlib.contextmanager

@@ -25,16 +25,15 @@ from typing import Any, Final, NamedTuple
 
 from swarm.content.dropin_format import CHANGED, UNCHANGED
 from swarm.content.scalars import SCALAR_TYPES
-from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition, list_hooks
+from swarm.dropin.encoding.pickling import MAIN, dumps, is_definition
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, ForkFailed, call_in_fork
 from swarm.dropin.guest.batches import add_backend_name
 from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespaces
 from swarm.dropin.guest.local_recorder import UNRECORDED
 from swarm.dropin.guest.replies import load_reply
-from swarm.dropin.guest.shared_objects import is_unchanged
+from swarm.dropin.guest.shared_objects import is_pickled_by_program, is_unchanged
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
-from swarm.functions.wrappers import is_library
 
 __all__: list[str] = []
 
@@ -182,8 +181,7 @@ class _NamingPickler(pickle.Pickler):
     may_run_hooks = True
 
     def reducer_override(self, value: Any) -> Any:
-        kind: Any = type(value)
-        if not (self.may_run_hooks or all(is_library(hook.__code__.co_filename) for hook in list_hooks(kind))):
+        if not self.may_run_hooks and is_pickled_by_program(type(value)):
             raise pickle.PicklingError
         if is_definition(value) and value.__module__ == MAIN and "<" not in value.__qualname__:
             return pkgutil.resolve_name, (f"{MAIN}:{value.__qualname__}",)

@@ -36,7 +36,7 @@ from swarm.dropin.guest.layers import import_submodule as import_submodule  # no
 from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
 from swarm.dropin.guest.randomness import Randomness
-from swarm.dropin.guest.shared_objects import is_returned, is_unchanged
+from swarm.dropin.guest.shared_objects import is_returned, is_unchanged, runs_program_hooks
 from swarm.dropin.guest.witness import get_witness
 from swarm.functions.guest import get_in_place, get_view
 from swarm.functions.inputs import read_arguments
@@ -113,6 +113,9 @@ class _Group(CallReader):
         self._is_unchanged = False
         #: The values of calls that share objects, by their index.
         self._values: Final[dict[int, object]] = {}
+        #: The indexes of those that the program's own code pickles, and their packed forms once all calls have run.
+        self._postponed: Final[list[int]] = []
+        self._packed: Final[dict[int, object]] = {}
         self.results: Final[list[object]] = []
         self.is_sent: Final = LOG_VARIABLE in os.environ
         self._deadline: Final = None if limit_s is None else time.monotonic() + limit_s
@@ -135,28 +138,37 @@ class _Group(CallReader):
             if self.is_sent:
                 self._mark_output()
             os.chdir(self._directory)
-        if self._deadline is None:
+        if self._deadline is None or self._postponed:
             return True
         if time.monotonic() < self._deadline and self._size_bytes < _MAX_GROUP_BYTES and not has_file:
             return True
         return bool(self._shared_parts) and not self._check_shared()
 
-    def keep(self, value: object) -> object:
-        """Return a call's value, and keep it if later calls may change it."""
-        if self._shared_parts:
-            self._values[len(self.results)] = value
-        return value
+    def keep(self, value: object, pack: Callable[[object], object]) -> object:
+        """Return a call's packed value. If later calls may change the value, ``conclude`` replaces that."""
+        if not self._shared_parts or type(value) in _NUMBERS:
+            return pack(value)
+        self._values[len(self.results)] = value
+        if not runs_program_hooks(value):
+            return pack(value)
+        self._postponed.append(len(self.results))  # as in the standard pools, its hooks run once, after the last call
+        return None
+
+    def pack_postponed(self, pack: Callable[[object], object]) -> None:
+        for index in self._postponed[len(self._packed) :]:
+            self._packed[index] = pack(self._values[index])
 
     def conclude(self, pack: Callable[[object], object]) -> list[str]:
         """Bring the results up to date that refer to shared objects, and return the verdict on those, if any."""
         if not self._shared_parts:
             return []
-        if self._check_shared():
-            return [UNCHANGED]
-        if is_returned(self, self._shared_parts, list(self._values.values())):
-            for index, value in self._values.items():
-                self.results[index] = pack(value)
-        return [CHANGED]
+        self.pack_postponed(pack)  # the last call may have failed
+        if not self._check_shared() and is_returned(self, self._shared_parts, list(self._values.values())):
+            for index in self._values.keys() - self._packed.keys():
+                self._packed[index] = pack(self._values[index])
+        for index, packed in self._packed.items():
+            self.results[index] = packed
+        return [UNCHANGED if self._is_unchanged else CHANGED]
 
     def _check_shared(self) -> bool:
         """Return whether the shared objects are unchanged. After the first check, the group ends or runs to its end."""
@@ -233,7 +245,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 with watch_call(index, (function, *args, kwargs)), randomness.watch(), open_scope(scope):
                     value = function(*args, **kwargs)
                     # The standard pools discard the result of an initializer.
-                    value = None if is_initializer else pack(group.keep(value))
+                    value = None if is_initializer else group.keep(value, pack)
+                    if index == len(group.rows) - 1:  # the files that hooks use must be recorded too
+                        group.pack_postponed(pack)
                     # An array may map a shared file, which is about to be restored.
                     if type(value) not in _NUMBERS and view is not None and view.layout.shared:
                         value = pickle.loads(pickle.dumps(value))  # noqa: S301

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import copyreg
 import enum
+import gc
 import hashlib
 import pickle
 import sys
 from collections.abc import Sequence
-from types import ModuleType, SimpleNamespace
+from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, NamedTuple
 
-from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition
+from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition, list_hooks
 from swarm.dropin.guest.layers import CallReader
+from swarm.functions.wrappers import is_library
 
 __all__: list[str] = []
 
@@ -21,6 +25,36 @@ class _Snapshot(NamedTuple):
 
     digest: bytes
     objects: dict[int, object]
+
+
+class _Inspector(Pickler):
+    """A pickler that takes an object's attributes instead of running the program's hooks, which may have effects."""
+
+    has_found_hooks = False
+
+    def reducer_override(self, value: Any) -> Any:
+        if not is_pickled_by_program(type(value)):
+            return super().reducer_override(value)
+        self.has_found_hooks = True
+        return object, (), gc.get_referents(value)
+
+
+def is_pickled_by_program(kind: type) -> bool:
+    """Return whether a class has a hook or a registered reducer that belongs to no library."""
+    hooks = [*list_hooks(kind), copyreg.dispatch_table.get(kind)]
+    return any(type(hook) is FunctionType and not _is_installed(hook) for hook in hooks)
+
+
+def _is_installed(hook: FunctionType) -> bool:
+    return is_library(hook.__code__.co_filename) or str(hook.__module__).startswith("swarm.")
+
+
+def runs_program_hooks(value: object) -> bool:
+    """Return whether pickling a value would run the program's code."""
+    inspector = _Inspector(vars(sys.modules[MAIN]), file=SimpleNamespace(write=id))
+    with contextlib.suppress(Exception):  # packing the value reports that
+        inspector.dump(value)
+    return inspector.has_found_hooks
 
 
 def is_mutable(value: object) -> bool:
@@ -60,7 +94,7 @@ def is_returned(reader: CallReader, count: int, results: Sequence[object]) -> bo
 def _take_snapshot(value: object) -> _Snapshot:
     digest = hashlib.sha256()
     file = SimpleNamespace(write=lambda data: digest.update(pickle.PickleBuffer(data).raw()))
-    pickler = Pickler(vars(sys.modules[MAIN]), file=file)
+    pickler = _Inspector(vars(sys.modules[MAIN]), file=file)
     pickler.dump(value)
     owners = [_find_owner(one) for _, one in pickler.memo.copy().values() if is_mutable(one)]
     return _Snapshot(digest.digest(), {id(one): one for one in owners})

@@ -93,6 +93,28 @@ with multiprocessing.Pool(2) as pool:
     pool.map(functools.partial(Loaded, {}), range(24))
 print(Loaded.count)
 """
+ON_WORKER = """
+import copyreg, functools, json, pickle
+from swarm.dropin.guest import runner
+
+class Score:
+    def __init__(self, seen):
+        self.seen, self.count = seen, 0
+def reduce(score):
+    score.count += 1
+    return list, ([score.count, len(score.seen)],)
+class Hooked(Score):
+    __reduce__ = reduce
+copyreg.pickle(Score, reduce)
+def add(seen, kind):
+    seen.append(0)
+    return kind(seen)
+
+rows = [(0, [], pickle.dumps(([kind], {}))) for kind in (Score, Hooked, Hooked)]
+calls = pickle.dumps(rows) + pickle.dumps((1, True, 0.0))
+*results, _ = runner.run([pickle.dumps((functools.partial(add, []), None))], calls, 1, [], [], True, None)
+print(json.dumps([pickle.loads(*result.values()) for result in results]))
+"""
 OLDER_JOURNAL = """
 from swarm.dropin import recorder
 from swarm.dropin.resuming import records, runs
@@ -127,6 +149,11 @@ def test_the_own_lane_gives_the_values_of_python(tmp_path):
     assert run(tmp_path, *SWARM)[0] == expected
 
 
+def test_a_worker_runs_the_hooks_of_results_once_after_the_last_call(tmp_path):
+    (tmp_path / "main.py").write_text(ON_WORKER)
+    assert run(tmp_path, sys.executable)[0] == 3 * [[1, 3]]
+
+
 def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     (tmp_path / "main.py").write_text(RESUMED)
     for number in range(6):
@@ -135,7 +162,7 @@ def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     (tmp_path / "4.txt").write_text("10")
     values, messages = run(tmp_path, *SWARM, "--resume")
     assert values == [1, 2, 3, 1, 11, 12]
-    assert "Reused the results of 3 of 6 calls." in messages
+    assert "Reusing 3 of 6 results;" in messages
 
 
 def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
@@ -157,7 +184,7 @@ def test_only_whole_chunks_of_an_older_version_are_reused(tmp_path):
     values, messages = run(tmp_path, *SWARM, "--resume")
     assert values == [1, 2, 3, 1, 2, 12]
     assert "from an older version" in messages
-    assert "Reused the results of 3 of 6 calls." in messages
+    assert "Reusing 3 of 6 results;" in messages
 
 
 @pytest.mark.parametrize("last", [(3, "c"), ([], "c"), (3,)])
