@@ -114,6 +114,9 @@ DIVERGING_GLOBAL: Final = Obstacle(
     USED, "a global that new interpreters may have with another value ({})", _USE_ARGUMENT
 )
 ASSIGNED_GLOBAL: Final = Obstacle(USED, "a global that earlier calls have assigned ({})", _USE_INITIALIZER)
+BATCH_GLOBAL: Final = Obstacle(
+    USED, "an initializer, and a global that joblib's calls change ({})", "Return the value instead."
+)
 CHANGED_GLOBAL: Final = Obstacle(USED, "a global that has changed since the pool was created ({})", _USE_ARGUMENT)
 SECRET_GLOBAL: Final = Obstacle(USED, "a global that may be secret ({})", _USE_VARIABLE)
 UNPICKLABLE_GLOBAL: Final = Obstacle(
@@ -161,6 +164,11 @@ MISSING_PYTHON: Final = Obstacle(
     "python",
     "no worker can get Python {}",
     "To let workers help, their owners can run 'uv python install {}', and restart them.",
+)
+FULL_ROOT: Final = Obstacle(
+    "disk",
+    "the arguments and results that --on keeps on this disk have reached their limit",
+    "To raise it, set SWARM_JOURNAL_MB.",
 )
 POOL_SUBCLASS: Final = Obstacle("pool", "{} is a subclass of {}", "Use the library's own class.")
 START_METHOD: Final = Obstacle("pool", "it starts its processes with {}", "Use its default start method.")

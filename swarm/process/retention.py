@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import posix  # a recorder wraps the functions of os
 import shutil
@@ -33,6 +34,9 @@ _MAX_FINISHED_SHARE: Final = 0.5
 _STEP_BYTES: Final = 32_000
 #: A measurement stays valid for this multiple of the time that it took.
 _VALIDITY: Final = 200
+#: The same for a private root, which can grow at the speed of the network.
+_ROOT_VALIDITY: Final = 30
+_ROOT_SHARE: Final = 0.1
 
 #: The size of everything but one journal. Forks inherit it, so that a new process need not measure.
 _others: Final = SimpleNamespace(journal=None, size_bytes=0, valid_until=0.0)
@@ -120,9 +124,48 @@ class Allowance:
         return int(_others.size_bytes)
 
 
+class RootAllowance:
+    """The check of a running private root against the limit.
+
+    A root may always grow by a share of the limit after the first check. Otherwise, large inputs or another run's
+    journal would stop hosts whose results need hardly any room.
+
+    Args:
+        temporary: The directory that has the root if the state directory does not.
+    """
+
+    def __init__(self, temporary: str) -> None:
+        self._temporary: Final = temporary
+        self._first_bytes: int | None = None
+        self._valid_until = 0.0
+        self._has_room = True
+
+    def has_room(self) -> bool:
+        started_at = time.monotonic()
+        if self._has_room and started_at >= self._valid_until:
+            roots_bytes = measure_tree(_locate_state() / PRIVATE_ROOTS) + measure_tree(self._temporary)
+            used_bytes = roots_bytes + measure_tree(_locate_state() / JOURNALS)
+            if self._first_bytes is None:
+                self._first_bytes = roots_bytes
+            limit_bytes = read_chosen_limit() or _compute_default_limit(used_bytes)
+            self._has_room = used_bytes < limit_bytes or roots_bytes - self._first_bytes < limit_bytes * _ROOT_SHARE
+            self._valid_until = started_at + (time.monotonic() - started_at) * _ROOT_VALIDITY
+        return self._has_room
+
+
+@functools.cache
+def get_root_allowance(temporary: str) -> RootAllowance:
+    """Return the allowance that all pools of a private root share."""
+    return RootAllowance(temporary)
+
+
 def _compute_limit(used_bytes: int) -> int:
     if (chosen := read_chosen_limit()) is not None:
         return chosen
+    return _compute_default_limit(used_bytes)
+
+
+def _compute_default_limit(used_bytes: int) -> int:
     with contextlib.suppress(OSError):
         disk = os.statvfs(_locate_state())
         return min(_DEFAULT_LIMIT_BYTES, int((disk.f_bavail * disk.f_frsize + used_bytes) * _MAX_DISK_SHARE))

@@ -101,6 +101,31 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     assert not list(caller.directory.parent.glob("config/*"))  # the user is not logged in
 
 
+def test_calls_move_here_once_the_private_root_has_reached_the_limit(caller):
+    program = """
+        import concurrent.futures, os, time
+
+        def produce():
+            time.sleep(0.05)
+            return os.getenv("PLACE", "here"), os.urandom(200_000)
+
+        with concurrent.futures.ProcessPoolExecutor(2) as pool:
+            while not os.path.exists("stop"):
+                concurrent.futures.wait([pool.submit(produce) for _ in range(40)])
+            print("last:", {one.result()[0] for one in [pool.submit(produce) for _ in range(40)]})
+    """
+    caller.variables["SWARM_JOURNAL_MB"] = "5"
+    (caller.directory / "main.py").write_text(textwrap.dedent(program))
+
+    with caller.start("--on", f"{HERE} PLACE=lab1", "main.py") as terminal:
+        until(lambda: "The rest of the program" in terminal.output or terminal.process.poll(), "the notice")
+        (caller.directory / "stop").touch()
+        assert terminal.wait() == 0
+
+    assert "last: {'here'}" in terminal.output
+    assert "on 1 other machine" in terminal.output
+
+
 def test_calls_in_place_lack_no_package_and_a_replaced_submit_sees_them(caller):
     program = """
         import concurrent.futures, numpy, os

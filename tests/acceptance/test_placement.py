@@ -104,7 +104,7 @@ def kill_and_resume(caller, seed, scale):
         assert len(found["log"]) <= len(files["log"]) + MAX_INTERRUPTED_CALLS
         found["log"] = sorted(set(found["log"]))
     assert found == files, done.stderr
-    assert "Reused the results of" in done.stderr
+    assert re.search(r"Reused the results of|Reusing \d", done.stderr)
     return int(re.search(r"on workers: (\d+)", done.stderr)[1])
 
 
@@ -227,6 +227,31 @@ if __name__ == "__main__":
     # A fork keeps the earlier value for workers. That of a new interpreter is unknown.
     assert done.stdout == f"{{1}} {method == 'fork'}\n", done.stderr
     assert ("new interpreters may have" in " ".join(done.stderr.split())) == (method == "spawn")
+
+
+UNREPEATED = """
+import joblib, multiprocessing, numpy
+SEEN = []
+def add(number):
+    SEEN.append(number)
+    return len(SEEN)
+def read():
+    return numpy.geterr()["divide"]
+if __name__ == "__main__":
+    numpy.seterr(divide="raise")
+    with multiprocessing.get_context("spawn").Pool(2) as pool:
+        print(pool.apply(read))
+    print(joblib.Parallel(2, batch_size=1, initializer=int)(map(joblib.delayed(add), range(6))))
+"""
+
+
+def test_calls_stay_here_if_workers_would_have_state_that_the_standard_processes_lack(caller):
+    install_packages(caller.home / "venv", "numpy")
+    write_files(caller.home, {"unrepeated.py": UNREPEATED})
+    done = caller.run(SWARM, "python", "unrepeated.py")
+    assert done.stdout == "warn\n[1, 1, 1, 1, 1, 1]\n", done.stderr
+    assert "(numpy.seterr)" in done.stderr
+    assert "(SEEN)" in done.stderr
 
 
 #: The statements of a call, and the difference that the pool must name. Only this machine has the process group.

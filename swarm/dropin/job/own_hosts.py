@@ -14,6 +14,8 @@ import msgspec
 from swarm.code.packing import Project
 from swarm.content.calls import IN_PLACE_LABEL
 from swarm.content.manifest import ContentRef
+from swarm.dropin import reasons
+from swarm.dropin.counts import POOLS
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.state import Layer, State
@@ -24,6 +26,7 @@ from swarm.dropin.receiving.routes import PickledRoute
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.jobs.runner import Run
+from swarm.process.retention import get_root_allowance
 from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:
@@ -48,10 +51,12 @@ class OwnHosts(OtherMachines):
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         super().__init__(pool, environment)
         self.witness = pool.recorder.witness
+        self._falls_back: Final = pool.placement.falls_back
         self._hub: Final = open_hub(pool.options)
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
         self._environment = self._hub.log_in(None if self.witness is None else os.fsdecode(self.witness[0]))
+        self._check_room()
         return super().connect(resources)
 
     def wait_for_processes(self, run: Run) -> int:
@@ -75,7 +80,19 @@ class OwnHosts(OtherMachines):
 
     def recount(self, run: Run) -> None:
         self._hub.check()
+        self._check_room()
         super().recount(run)
+
+    def _check_room(self) -> None:
+        if not POOLS.applied:  # the inputs may still be on their way
+            return
+        if get_root_allowance(self._hub.directory).has_room():
+            return
+        if self._falls_back:
+            self.is_full = True
+            NOTICES.add(reasons.FULL_ROOT.explain("The rest of the program"))
+        else:
+            NOTICES.add(f"Calls may not run here, so hosts continue although {reasons.FULL_ROOT.cause}.")
 
     def announce(self, layer: Layer, state: State) -> None:
         if layer.imported and self._imitates_fork and self._hub.check().may_run_in_place:

@@ -98,6 +98,7 @@ class OtherMachines(SharedSwarm):
         is_sharing: The own lane runs calls too.
         are_isolated: All suitable workers isolate their calls.
         is_in_place: Only workers that use the program's own files and environment get its tasks.
+        is_full: The root may store nothing more, so further calls run on the own lane.
         lacks_python: The workers have found out that they cannot download this version of Python.
     """
 
@@ -107,6 +108,7 @@ class OtherMachines(SharedSwarm):
     witness: tuple[bytes, int, bool] | None = None
     size = 0
     round_trip_s = math.inf
+    is_full = False
     lacks_python = False
     is_drop_in = True
     variables: Variables
@@ -439,6 +441,7 @@ class ThisMachine(LocalSwarm):
     stragglers = None
     gaps = None
     is_in_place = False
+    is_full = False
     lacks_python = False
     are_isolated = False
 

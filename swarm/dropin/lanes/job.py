@@ -109,7 +109,7 @@ class JobLane(Lane):
         return self._dispatcher.connected.result().run
 
     def accepts(self, call: Call) -> bool:
-        return self._router.admits(call) and not self._swarm.lacks_python
+        return self._router.admits(call) and not (self._swarm.lacks_python or self._swarm.is_full)
 
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._swarm.gaps is None:

@@ -147,6 +147,10 @@ def _build_variables(
 
 def _check_values(options: Mapping[str, Any]) -> tuple[int | None, tuple[Place, ...], bool]:
     """Check the options that have values other than paths. Return the budget, the places and ``needs_workers``."""
+    if "SWARM_JOURNAL_MB" in os.environ:
+        from swarm.process.retention import read_chosen_limit
+
+        read_chosen_limit()
     if all(value in (None, True, False, ()) for name, value in options.items() if name not in ("files", "read", "on")):
         return None, resolve_places(options["on"]), False
 

@@ -25,12 +25,17 @@ from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_
 
 __all__: list[str] = []
 
+#: The setters of the options that ``library_options`` sends.
+OPTIONS: Final = re.compile(
+    r"mpmath\.mp\.(dps|prec)|numpy\.(set_printoptions|seterr|seterrcall)"
+    r"|pandas\.(options|set_option)|sklearn\.set_config"
+)
 #: These describe a process or a machine, or else ``settings`` and ``library_options`` send them.
 _EXCLUDED: Final = re.compile(
     r"(_?(asyncio|atexit|builtins|concurrent|decimal|faulthandler|gc|importlib|IPython|joblib|logging|multiprocessing"
     r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)|mpmath\.mp"
     r"|time\.(altzone|daylight|timezone|tzname)"
-    r"|numpy\.(random|set_printoptions|seterr|seterrcall)|pandas\.(options|set_option)|sklearn\.set_config)\b"
+    rf"|numpy\.random|{OPTIONS.pattern})\b"
 )
 #: A function with such a name is called only in order to change a setting.
 SETTER: Final = re.compile(r"(?i:set(?!p$|up|diff|default$)|enable|disable)|use(_|$)")

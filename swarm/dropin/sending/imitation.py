@@ -23,7 +23,7 @@ from swarm.dropin.keys.inheritance import list_seeded
 from swarm.dropin.names import name_function, unwrap_partial
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_sites import list_module_uses
+from swarm.dropin.pickles.library_sites import OPTIONS, Variable, list_module_uses
 from swarm.dropin.pickles.snapshot import Global, is_own
 from swarm.dropin.pickles.sources import find_edited
 from swarm.dropin.pickles.state import Layer, State
@@ -158,6 +158,7 @@ class Imitation:
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
+            self._check_options(initializer)
 
     def _check_single_process(self, function: object, initializer: Effects, unseeded: list[str]) -> None:
         reachable = {one for one in self._state.values.values() if type(one) is FunctionType}
@@ -196,6 +197,20 @@ class Imitation:
             if is_imported and type(self._state.values[key]) not in (FunctionType, ModuleType):
                 self._refuse(reasons.DIVERGING_GLOBAL.about(key))
 
+    def _check_options(self, initializer: Effects) -> None:
+        """Check for a library's option that workers get, but that new interpreters may lack."""
+        script = self._program.script
+        if script is None:
+            return
+        functions = initializer.functions.union(*(one.functions for _, one in self._effects.values()))
+        repeated = {function.__qualname__.partition(".")[0] for function in functions}
+        for use in list_module_uses(MAIN):
+            name = str(Variable(*use.locate(get_namespace(MAIN))))
+            is_skipped = use.function not in repeated if use.function else script.is_guarded(use.line)
+            package = name.partition(".")[0]
+            if is_skipped and OPTIONS.match(name) and library_options.list_used([package], self._state.modules):
+                self._refuse(reasons.DIVERGING_SETTING.about(name))
+
     def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:
         """Check for a global that another function's calls have assigned. Workers have other processes than those."""
         for key, (assigner, other) in self._effects.items():
@@ -212,7 +227,11 @@ class Imitation:
     def _list_changed(self) -> Iterator[Layer]:
         """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""
         functions = list(self._program.state.called.values())
-        names = {key.name for function in functions for key in Effects(function).changed if key.module == MAIN}
+        effects = list(map(Effects, functions))
+        names = {key.name for one in effects for key in one.changed if key.module == MAIN}
+        assigned = {key.name for one in effects for key in one.assigned if key.module == MAIN}
+        if self._initializer is not None and names | assigned:  # restoring the globals would undo its work
+            self._refuse(reasons.BATCH_GLOBAL.about(min(names | assigned)))
         if not names <= self._changed:
             self._changed.update(names)
             yield Layer(pickle_alone(set_global, (MAIN, CHANGED_GLOBALS, sorted(self._changed))), [], [])

@@ -66,7 +66,7 @@ def schedule(count):
     """Submit a group of calls, all of whose tasks are late. Return the scheduler, its tasks and the calls' futures."""
     stragglers = SimpleNamespace(select=lambda _run, tasks, _idle: dict.fromkeys(tasks, ()), record_result=ignore)
     place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
-    place.lacks_python = False
+    place.is_full = place.lacks_python = False
     place.are_isolated = False
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     recorder.record_discarded = ignore
