@@ -31,9 +31,9 @@ _LOCAL_NOTICE: Final = (
     "Reusing local results. Files that only C libraries or other programs open are "
     "not checked for changes, unless --read or --files names them."
 )
-_UNACCOUNTED_NOTICE: Final = (
-    "The journal may not list everything that the reused calls wrote. If output is "
-    "missing, run the program without --resume."
+_OLDER_NOTICE: Final = (
+    "Reusing local results of an older version of task-swarm, which did not record all output. "
+    "If some is missing, run the program without --resume."
 )
 _UNCHECKED_NOTICE: Final = (
     "Reusing results of {}() from an older version of task-swarm, which could miss changes to an object that a chunk "
@@ -229,8 +229,8 @@ class Replay:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
             NOTICES.add(_LOCAL_NOTICE)
-            if not local_tasks.is_accounted(attempt.task):
-                NOTICES.add(_UNACCOUNTED_NOTICE)
+            if attempt.run in self._recorder.runs.unchecked:
+                NOTICES.add(_OLDER_NOTICE)
             local_tasks.print_output(attempt.task, attempt.offset)
         outcome = read()
         count_reused()

@@ -184,6 +184,24 @@ def test_a_chunk_whose_calls_change_a_shared_argument_is_reused_as_a_whole(user)
     assert "may" not in done.stderr
 
 
+SERIAL = """
+import multiprocessing
+SEEN = []
+def add(number):
+    SEEN.append(number)
+    return sum(SEEN)
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    print(pool.map(add, range({}), 1))
+"""
+
+
+def test_calls_that_build_on_each_other_in_one_process_run_again(user):
+    assert user.run(SERIAL.format(3), "--resume").stdout == "[0, 1, 3]\n"
+    done = user.run(SERIAL.format(5), "--resume")
+    assert done.stdout == "[0, 1, 3, 6, 10]\n"
+    assert "may" not in done.stderr
+
+
 SEEDS = """
 import multiprocessing, os, random, sys
 CACHE = {{}}

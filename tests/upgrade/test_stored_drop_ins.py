@@ -126,7 +126,7 @@ def test_local_run_resumes(homes):
     messages = resume(homes / "local", None)
 
     assert "Reused the results of 2 of 5 calls." in messages
-    assert "The journal may not list everything" in messages
+    assert "Reusing local results of an older version" in messages
 
 
 @pytest.mark.usefixtures("tasks")

@@ -81,6 +81,11 @@ class HeldFiles:
                 self.tails[name] = (written[name].size_bytes, digest_tail(file.path, written[name].size_bytes))
         return None
 
+    def list_databases(self, written: dict[bytes, Identity]) -> list[bytes]:
+        """Return the databases among some outputs that this run has changed."""
+        changed = (path for path, version in written.items() if version.changed_ns >= self._started_ns)
+        return [path for path in changed if self._is_database(OpenFile(os.fsdecode(path)))]
+
     def _list_versions(self) -> dict[OpenFile, Identity]:
         versions = {}
         for file in list_writable_files():

@@ -15,7 +15,7 @@ import os
 import posix  # the functions of os are wrapped
 import socket
 import stat
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from multiprocessing.connection import Connection
 from multiprocessing.synchronize import SemLock
 from threading import get_ident
@@ -68,6 +68,7 @@ class LocalRecorder(FileRecorder):
     Attributes:
         appended: The files that calls have opened for appending.
         databases: The files to which calls have connected with ``sqlite3``.
+        directories: Those that the task has named, and those of its missing paths, which may be prefixes.
         printing: Their output.
         initial_sizes: The files to which the task may append, and its new bytecode, each with its size before that.
         has_unmeasured_writes: The task has used something that writes an unknown amount, such as a socket.
@@ -77,6 +78,7 @@ class LocalRecorder(FileRecorder):
         super().__init__()
         self.appended: Final[set[bytes]] = set()
         self.databases: Final[set[str]] = set()
+        self.directories: Final[set[str]] = set()
         self.initial_sizes: Final[dict[bytes, int]] = {}
         self.has_unmeasured_writes = False
         self.printing: Final = Printing(budget)
@@ -123,6 +125,7 @@ class LocalRecorder(FileRecorder):
 
     def start_task(self, task: TaskKey) -> None:
         self._task = task
+        self.directories.clear()
         self.has_unmeasured_writes = False
         self._forget_events()
 
@@ -133,6 +136,12 @@ class LocalRecorder(FileRecorder):
         self._written = {}
         self.observations.digest_inputs()
         return {path: identify(path, math.inf) for path in list(written)}
+
+    def list_directories(self, written: Iterable[bytes]) -> set[str]:
+        """Return the directories in which the task may have further outputs."""
+        directories = self.directories.union(os.fsdecode(os.path.dirname(path)) for path in written)
+        directories -= {"/", "/dev", *self._skipped_trees}
+        return set(map(os.path.realpath, {*directories, self.observations.directory, os.curdir}))
 
     def start_call(self, index: int, call: Sequence[object]) -> None:
         if not self._budget.is_spent:
@@ -223,6 +232,8 @@ class LocalRecorder(FileRecorder):
 
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
         self._note_unmeasured()
+        if options.get("cwd"):
+            self.directories.add(os.path.abspath(os.fsdecode(options["cwd"])))
         self.printing.note_command(args, options.get("stdout"))
         super()._on_command(_process, args, *others, **options)
 
@@ -283,7 +294,7 @@ class LocalRecorder(FileRecorder):
                 self._add_observation("status", f"{directory}/{name}")
         elif path.endswith(".pyc") and "/__pycache__/" in path:
             self._add_observation("file", importlib.util.source_from_cache(path))
-        else:
+        elif "/__pycache__/" not in path:  # an import renames its new bytecode there
             self._add_observation("status" if use is Use.STATUS else "file", path)
 
     def _add_named(self, path: str) -> None:
@@ -327,6 +338,8 @@ class LocalRecorder(FileRecorder):
             kind = "status" if Commands.USING_TIMES in self.commands else "operand"
         for path, before in named.items():
             after = identify(os.fsencode(path), math.inf)
+            if after.size_bytes < 0:
+                self.directories.add(path if after == NOT_A_FILE else os.path.dirname(path))
             if after == NOT_A_FILE or (before is None and after == ABSENT) or self._has_written(path):
                 continue
             # A file that is older than the run, or that Python has read, may have been changed by the user instead.

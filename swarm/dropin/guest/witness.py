@@ -9,15 +9,17 @@ import math
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from time import thread_time
+from time import thread_time, time_ns
 from typing import Final
 
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
+from swarm.dropin.guest.unnamed_outputs import Messages, OutputSearch
 from swarm.dropin.resuming.records import (
     NOT_A_FILE,
     Begun,
+    Found,
     Identity,
     JournalWriter,
     Record,
@@ -35,8 +37,9 @@ __all__: list[str] = []
 
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.
 _FREE_S: Final = 0.1
-#: Other threads and child processes may write this much only to communicate.
-_MESSAGE_BYTES: Final = 4096
+#: The same for the search for unnamed outputs, without and with that option.
+_FREE_SEARCH_S: Final = 0.05
+_FREE_RESUMED_SEARCH_S: Final = 1.0
 #: Creating a semaphore writes this much. The import of joblib does that to test whether it can.
 _SEMAPHORE_BYTES: Final = 32
 
@@ -65,6 +68,9 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
+        self._messages: Final = Messages()
+        self._search: Final = OutputSearch(_FREE_RESUMED_SEARCH_S if is_resumed else _FREE_SEARCH_S)
+        self._started_ns = 0
         #: The results of ``_count_writes`` before the task.
         self._process_bytes = 0.0
         self._thread_bytes = 0.0
@@ -72,6 +78,7 @@ class Witness:
         self._is_accounted = False
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
+        self._messages.install()
         watch_method(_posixshmem, "shm_open", self._note_shared_memory)
         if not is_remote:
             self._printing.install()
@@ -83,6 +90,7 @@ class Witness:
         if self._is_remote:
             self._journal.append(Begun(task))
         if not self.budget.is_spent:
+            self._started_ns = time_ns()
             self._held.start_task()
             self._printing.start_task()
             self._module_count = len(sys.modules)
@@ -101,8 +109,14 @@ class Witness:
         self.written = list(written)
         read = self.files.observations
         is_abandoned = self.budget.is_spent
+        found: Found = {}
+        has_found_all = True
         try:
             objection = None if is_abandoned else self._find_objection(written, values or b"")
+            if not (is_abandoned or objection or self._is_accounted):
+                searched_at = thread_time()
+                found, has_found_all = self._search.search(self.files.list_directories(written), self._started_ns)
+                started_at += thread_time() - searched_at  # the search has its own limit
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
         output = None if is_abandoned or objection else self._printing.output
@@ -116,7 +130,9 @@ class Witness:
                 read.own,
                 self._held.tails,
                 objection,
-                self._is_accounted,
+                found,
+                has_found_all,
+                self._held.list_databases(written),
             )
         ]
         if values is not None and output is not None:
@@ -165,26 +181,25 @@ class Witness:
         if self._shares_memory:
             return "their process could write to shared memory"
         file_bytes = self._measure_growth(written) if has_other_writes else process_bytes
-        self._is_accounted = process_bytes <= file_bytes + _MESSAGE_BYTES
+        self._is_accounted = process_bytes == file_bytes
+        if process_bytes < file_bytes:  # other processes may have appended to the same files
+            self._is_accounted = not self._may_explain_more(written)
         if self._is_remote:
             return None  # the root has its values and its output
         if not self._allowance.has_room(len(values) + self._printing.size_bytes):
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
         if objection := self._printing.find_objection(sizes, has_other_writes=has_other_writes):
             return objection
-        if has_other_writes and self._has_surplus(file_bytes):
-            self._is_accounted = False
-            if not self._may_explain_more(written):
-                return "compiled code wrote unrecorded output; if that is a file, pass its path as an argument"
+        if has_other_writes and self._has_surplus(file_bytes) and not self._may_explain_more(written):
+            return "compiled code wrote unrecorded output; if that is a file, pass its path as an argument"
         return None
 
     def _count_writes(self, *, only_main_thread: bool = False) -> float:
-        """Return the kernel's count of written bytes, without the records and what the task has printed."""
-        return (
-            count_written_bytes(only_main_thread=only_main_thread)
-            - self._journal.written_bytes
-            - self._printing.size_bytes
-        )
+        """Return the kernel's count of written bytes, without the records, messages and printed text."""
+        known_bytes = self._journal.written_bytes + self._printing.size_bytes + self._messages.sent_bytes
+        if not only_main_thread:
+            known_bytes += self._messages.captured_bytes
+        return count_written_bytes(only_main_thread=only_main_thread) - known_bytes
 
     def _has_surplus(self, file_bytes: float) -> bool:
         """Return whether the calls' own thread has written more than their files have grown."""

@@ -35,7 +35,7 @@ from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.recorder import describe_loss, describe_repetition, digest_value
 from swarm.dropin.resuming.records import Prepares, Settings
-from swarm.dropin.resuming.runs import Attempt
+from swarm.dropin.resuming.runs import STARTED_NS, Attempt
 
 __all__: list[str] = []
 
@@ -149,6 +149,9 @@ class Inheritance:
     def _find_objection(self, call: Call, function: _Function, attempt: Attempt) -> str | None:
         if function.name in self._runs.preparing:
             return f"they set {self._runs.preparing[function.name]} for later calls"
+        # In one process, each call builds on those before it. If repeating them would double appends, only warn.
+        if function in function.sources and not self._runs.local_tasks.list_kept_appends(attempt.task, STARTED_NS):
+            return f"they set {function.sources[function].name} for later calls"
         if attempt.state in (b"", call.state):
             return None
         if attempt.state[DIGEST_BYTES:] != call.state[DIGEST_BYTES:]:

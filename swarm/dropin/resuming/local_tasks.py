@@ -9,11 +9,12 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Final
 
 import attrs
 
-from swarm.content.file_archive import digest_tail
+from swarm.content.file_archive import TAIL_BYTES, digest_tail
 from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.records import (
     ABSENT,
@@ -22,6 +23,7 @@ from swarm.dropin.resuming.records import (
     NOT_A_FILE,
     Changed,
     Event,
+    Found,
     Identity,
     Observation,
     Opened,
@@ -34,11 +36,14 @@ from swarm.dropin.resuming.records import (
     observe,
 )
 from swarm.formatting.terminal import escape_line
+from swarm.process.open_files import list_writable_files
 
 __all__: list[str] = []
 
 #: A check that takes less is repeated for every submission.
 _CHEAP_S: Final = 0.001
+#: SQLite keeps these beside a database while a process uses it.
+_DATABASE_SUFFIXES: Final = (b"-journal", b"-shm", b"-wal")
 
 
 @attrs.define
@@ -82,6 +87,9 @@ class LocalTasks:
         self.touched: Final[set[bytes]] = set()
         #: The first ``Witnessed.tails`` of each job. Any of its tasks may have appended to these files.
         self._tails: Final[dict[str, dict[bytes, tuple[int, bytes]]]] = collections.defaultdict(dict)
+        #: The last versions in each job's ``Witnessed.found``, and the files that no longer have those.
+        self._found: Final[dict[str, Found]] = collections.defaultdict(dict)
+        self._lost: Final[dict[str, set[bytes]]] = {}
         self._ended_ns: Final = ended_ns
         self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
@@ -128,6 +136,9 @@ class LocalTasks:
         path = self.appended.get(task)
         if path and (0 < identify(path, math.inf).changed_ns < started_ns or _has_tail(path, self.outputs[path].start)):
             paths.append(path)
+        if task in self._tasks:
+            record, run, _ = self._tasks[task]
+            paths += (path for path in record.databases if self._is_intact(path, run))
         return paths
 
     def has_task(self, task: TaskKey) -> bool:
@@ -135,9 +146,6 @@ class LocalTasks:
 
     def is_complete(self, task: TaskKey) -> bool:
         return task in self._tasks and self._tasks[task][0].output is not None
-
-    def is_accounted(self, task: TaskKey) -> bool:
-        return self._tasks[task][0].is_accounted
 
     def explain_gap(self, task: TaskKey) -> str:
         """Return the reason why a task's record is not complete."""
@@ -152,6 +160,7 @@ class LocalTasks:
         if starts_map or self._checking_s < _CHEAP_S or time.monotonic() - self._checked_at > 2 * self._checking_s:
             self._checked.clear()
             self._verdicts.clear()
+            self._lost.clear()
             self._checked_at = time.monotonic()
             self._checking_s = 0.0
 
@@ -161,7 +170,7 @@ class LocalTasks:
             return None
         started_at = time.monotonic()
         if task not in self._verdicts:
-            self._verdicts[task] = self._compare(task, is_ignored)
+            self._verdicts[task] = self._compare(task, is_ignored) or self._find_lost(task, is_ignored)
         record, run, _ = self._tasks[task]
         changed = (one.name for one in record.own.get(index, ()) if not (self._holds(one, run) or is_ignored(one.name)))
         if name := next(changed, None):
@@ -195,6 +204,7 @@ class LocalTasks:
         read = self._read[record.task[0]]
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
+        self._found[record.task[0]].update(record.found)
         for path, tail in record.tails.items():
             if tail[0]:
                 self._tails[record.task[0]].setdefault(path, tail)
@@ -224,6 +234,28 @@ class LocalTasks:
                 return observation.name
             self._checked[job] += 1
         return next((path for path in record.written if not self._has_effect(record, path, run, is_ignored)), None)
+
+    def _find_lost(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
+        """Return a file that a task may have written without naming it, and that has not only grown since."""
+        record = self._tasks[task][0]
+        job = task[0]
+        if record.has_found_all and not record.found:
+            return None
+        if job not in self._lost:
+            found = self._found[job]
+            # The program writes these itself, and reading one would release its locks on it.
+            paths = found.keys() - {os.fsencode(file.path) for file in list_writable_files()}
+            unnamed = (path for path in paths if not self._has_author(path))
+            self._lost[job] = {path for path in unnamed if not (_is_kept(path, *found[path]) or is_ignored(path))}
+        lost = self._lost[job]
+        return next(iter(lost.intersection(record.found) if record.has_found_all else lost), None)
+
+    def _has_author(self, path: bytes) -> bool:
+        """Return whether a file is a recorded output, or belongs to a recorded database or temporary directory."""
+        if any(path.removesuffix(suffix) in self.outputs for suffix in _DATABASE_SUFFIXES):
+            return True
+        parents = map(self.outputs.get, map(bytes, Path(os.fsdecode(path)).parents))
+        return any(parent is not None and parent.identity == ABSENT for parent in parents)
 
     def _has_effect(self, record: Witnessed, path: bytes, run: int, is_ignored: Callable[[bytes], bool]) -> bool:
         """Return whether a file still has what a task has written to it."""
@@ -259,6 +291,14 @@ class LocalTasks:
         if output.writers and 0 < present.changed_ns < self._ended_ns:
             return present.size_bytes >= output.identity.size_bytes
         return present.matches(output.identity)
+
+
+def _is_kept(path: bytes, version: Identity, end: bytes) -> bool:
+    """Return whether a file still has a version, or has only grown."""
+    present = identify(path, math.inf)
+    if present.size_bytes == version.size_bytes > TAIL_BYTES:  # its start may have been overwritten
+        return present.has_stamp(version)
+    return _has_tail(path, (version.size_bytes, end))
 
 
 def _has_tail(path: bytes, tail: tuple[int, bytes] | None) -> bool:

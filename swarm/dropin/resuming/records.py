@@ -82,6 +82,8 @@ ABSENT: Final = Identity(-1)
 NOT_A_FILE: Final = Identity(-2)
 #: A tree has this identity if it has more than ``_MAX_TREE`` members.
 TOO_LARGE: Final = Identity(-3)
+#: Some files, each with its version and the digest of its end.
+Found = dict[bytes, tuple[Identity, bytes]]
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -200,8 +202,12 @@ class Witnessed(_Record, frozen=True):
     tails: dict[bytes, tuple[int, bytes]] = {}
     #: The reason why its calls must run again, for a notice. It then has no output.
     objection: str | None = None
-    #: Its files and its output explain all that its process has written. Versions before 0.6.0 did not check this.
-    is_accounted: bool = False
+    #: The further files that it may have written. See ``unnamed_outputs``.
+    found: Found = {}
+    #: There was time to find all of those. Otherwise, it may have written any that its job has found.
+    has_found_all: bool = True
+    #: The written files that are SQLite databases, and that its run has changed.
+    databases: list[bytes] = []
 
 
 class Returned(_Record, frozen=True):

@@ -143,7 +143,7 @@ class Runs:
 
     def list_unrecorded_changes(self, run: int, shared: Sequence[str]) -> set[bytes]:
         """Return the files in the working directory that were changed after a run, and that nothing compares."""
-        paths = set(iter_changed(os.fsencode(_DIRECTORY), self._pauses[run + 1 :]))
+        paths = set(iter_changed([_DIRECTORY], self._pauses[run + 1 :]))
         if paths:
             paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}

@@ -6,7 +6,9 @@ import collections
 import contextlib
 import fnmatch
 import itertools
+import math
 import os
+import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
@@ -75,16 +77,21 @@ def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> se
     return paths
 
 
-def iter_changed(directory: bytes, periods_ns: Collection[tuple[int, int]]) -> Iterator[bytes]:
-    """Yield the files below a directory that were last changed in some periods, apart from code and logs."""
-    pending = collections.deque([directory])
+def iter_changed(
+    directories: Iterable[str], periods_ns: Collection[tuple[int, int]], deadline: float = math.inf
+) -> Iterator[bytes]:
+    """Yield the files below some directories that were last changed in some periods, apart from code and logs."""
+    roots = set(map(os.fsencode, directories))
+    pending = collections.deque(sorted(roots, reverse=True))
     count = 0
     while pending and count < _MAX_SEARCHED:
         entries = _list_entries(pending.popleft())[: _MAX_SEARCHED - count]
         count += len(entries)
         for entry in entries:
+            if time.monotonic() > deadline:
+                return
             with contextlib.suppress(OSError):  # it is a dangling link
-                if entry.is_dir(follow_symlinks=False):
+                if entry.is_dir(follow_symlinks=False) and entry.path not in roots:
                     pending.append(entry.path)
                 elif entry.is_file() and _was_changed(entry.stat(), periods_ns):
                     yield entry.path

@@ -42,7 +42,7 @@ def call(way, number):
         case "initializer" | "kept append": print(number, file=HELD, flush=True)
         case "kept buffer": print(number, file=HELD)
         case "cached": print(number, file=keep_open(way, "w"), flush=True)
-        case "memmap" | "mapped in C": HELD[number] = 48 + number
+        case "memmap" | "mapped in C": HELD.__setitem__(number, 48 + number)
         case "shared memory": memory = SharedMemory(MEMORY); memory.buf[number] = 48 + number
         case "anonymous": sys.view[number] = 48 + number
         case "log" | "kept log": logging.warning(number)

@@ -137,7 +137,7 @@ def test_writes_are_recorded(record, tmp_path, call, written):
     assert task.written.keys() == expected.keys()
 
 
-def test_writes_that_no_record_explains_prevent_reuse_or_get_a_notice(record):
+def test_writes_that_no_record_explains_prevent_reuse_unless_their_files_still_exist(record, tmp_path):
     before = """
 import ctypes, logging, multiprocessing, socket, sqlite3, threading
 sys.dont_write_bytecode = False
@@ -156,17 +156,44 @@ def save(size=10):
         "save()": "repeated",
         "libc.write(1, b'text', 4)": "repeated",
         "os.mkdir('out'); logging.error('text'); open('lines', 'a').write('text'); save()": "repeated",
-        "open('new', 'w').write('text'); save()": "notice",
-        "thread = threading.Thread(target=save, args=[5000]); thread.start(); thread.join()": "notice",
-        "with tempfile.TemporaryFile() as file: file.write(b'text')": "notice",
-        "base = sqlite3.connect('base'); base.execute('create table a (b)'); base.close()": "notice",
-        "multiprocessing.Lock()": "notice",
+        "open('new', 'w').write('text'); save()": "while kept",
+        "thread = threading.Thread(target=save); thread.start(); thread.join()": "while kept",
+        "subprocess.check_output('echo 1 | tee ima$1ge', shell=True)": "while kept",
+        "base = sqlite3.connect('base'); base.execute('create table a (b)'); base.close(); save()": "while kept",
         "end = socket.create_server(('127.0.0.1', 0)); link = socket.create_connection(end.getsockname())": "reused",
-        "libc.write(link.fileno(), b'text', 4)": "notice",
+        "libc.write(link.fileno(), b'text', 4); save()": "while kept",
+        "time.sleep(0.05)  # the clock for files is coarse": "reused",
+        "with tempfile.TemporaryFile() as file: file.write(b'text')": "reused",
+        "base = sqlite3.connect('base'); base.execute('create table c (d)'); base.close()": "reused",
+        "multiprocessing.Lock()": "reused",
+        "libc.write(link.fileno(), b'text', 4)": "reused",
     }
-    tasks = [one for one in record(*expected, before=before) if isinstance(one, Witnessed)]
-    found = ["repeated" if one.objection else "reused" if one.is_accounted else "notice" for one in tasks]
-    assert dict(zip(expected, found, strict=True)) == expected
+    tasks = load([Started(0, {}), *record(*expected, before=before)])
+    kept = [tasks.is_complete(("job", one)) and find_changes(tasks, one, 1) == [False] for one in range(len(expected))]
+    (tmp_path / "image").write_bytes(b"")
+    found = dict.fromkeys(expected, "repeated")
+    for number, call in enumerate(expected):
+        if kept[number]:
+            found[call] = "while kept" if find_changes(tasks, number, 1) == [True] else "reused"
+    assert found == expected
+
+
+def test_tls_and_captured_output_are_not_mistaken_for_the_files_of_others(record):
+    before = """
+import socket, ssl
+def greet():
+    link, _other = socket.socketpair()
+    link.settimeout(0.01)
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(link, server_hostname="localhost")
+    except TimeoutError:
+        pass
+other = os.open("other", os.O_CREAT)
+pathlib.Path("other").write_text("text")
+"""
+    calls = ["greet()", "subprocess.check_output(['echo'])", "subprocess.check_output('echo | cat', shell=True)"]
+    records = record(*(f"{call}; os.fchmod(other, 0o600)" for call in calls), before=before)
+    assert [bool(one.found) for one in records if isinstance(one, Witnessed)] == [False, False, True]
 
 
 def test_each_task_checks_a_file_again(record):
