@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 import signal
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,7 +18,7 @@ from swarm.dropin.hosts.link import Socket
 from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
-from swarm.process.private_directories import delete_unneeded, note_journal, reserve_directory
+from swarm.process.private_directories import delete_unneeded, derive_result_key, note_journal, reserve_directory
 
 if TYPE_CHECKING:
     from rendezvous.private_root import HostsApi
@@ -60,6 +61,7 @@ class _Root:
     """The ``swarm.dropin.hosts.connection.Root``. ``directory`` is the hub's own."""
 
     def __init__(self, directory: Path) -> None:
+        self.result_key = secrets.token_hex()
         self._data = directory / "root"
         self._socket: Final = str(directory / "workers")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
@@ -68,6 +70,7 @@ class _Root:
         try:
             with contextlib.suppress(OSError):  # the root then lasts only as long as the hub's directory
                 self._data = reservation.enter_context(reserve_directory(command)) or self._data
+                self.result_key = derive_result_key(self._data, command)
             await asyncio.to_thread(_import_root)
             if not stop.is_set():
                 from rendezvous.private_root import serve_hub
@@ -82,7 +85,7 @@ class _Root:
         api = await self._get_api()
         if journal is not None:
             note_journal(self._data, Path(journal))
-        return api.login
+        return {**api.login, "result_key": self.result_key}
 
     async def invite(self) -> str:
         return await (await self._get_api()).invite()
@@ -95,6 +98,9 @@ class _Root:
 
     def list_addresses(self, label: str) -> Sequence[str]:
         return self._api.result().list_addresses(label)
+
+    async def has_tasks(self, label: str) -> bool:
+        return await (await self._get_api()).has_tasks(label)
 
     async def remove_worker(self, label: str) -> int:
         return await (await self._get_api()).remove_worker(label)

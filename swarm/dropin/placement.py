@@ -61,8 +61,9 @@ def open_hub(options: Options) -> Hub:
         if key not in HUBS:
             installation = LAUNCH.installation or get_own_installation()
             command = [sys.executable, *sys.orig_argv[1:]]
-            paths = {"read": options.read, "files": options.files}
+            paths = {"read": options.read, "files": options.files, "script_directory": os.path.abspath(sys.path[0])}
             HUBS[key] = Hub.start(options.places, command, installation, grants=options.grants, **paths)
+            HUBS[key].variables = dict(os.environ)
     return HUBS[key]
 
 

@@ -89,6 +89,12 @@ LOCK: Final = Obstacle(USED, "a lock", _USE_RESULTS)
 SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _USE_RESULTS)
 OPEN_FILE: Final = Obstacle(USED, "an open file or socket", "Open it in the call.")
 PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})", "Run the program without it.")
+MACHINE_VARIABLE: Final = Obstacle(
+    USED,
+    "a variable that the program has changed, but that workers set themselves ({})",
+    "If calls do not need it, set it before the program starts. Otherwise, send it with --env NAME, and share the "
+    "directories that it names.",
+)
 OWN_SOURCE: Final = Obstacle(
     USED,
     "inspect.getsource(), but workers lack the source of the main module",

@@ -1,13 +1,26 @@
-"""The choice of the environment variables that a drop-in sends."""
+"""The choice of the environment variables that a drop-in sends.
+
+A worker's own values replace only those that the program has inherited. What the program has changed reaches its calls,
+or else keeps them out of sandboxes.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import re
+import sys
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from swarm.content.environment import MACHINE_VARIABLES, THREAD_VARIABLES, Kind, Observation, stamp_variable
+from swarm.content.environment import (
+    GPU_VARIABLE,
+    MACHINE_VARIABLES,
+    THREAD_VARIABLES,
+    Kind,
+    Observation,
+    stamp_variable,
+)
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting
 from swarm.privacy.pickles import SecretCheck
@@ -15,22 +28,119 @@ from swarm.privacy.values import may_be_secret
 
 __all__: list[str] = []
 
-#: These describe the machine. Numerical libraries and Jupyter set the last ones.
-_LOCAL_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
+#: These describe a machine, a login or a batch job. A host that runs calls in place inherits all others.
+_LOGIN_PREFIXES: Final = (
+    *("SLURM", "SRUN_", "PBS_", "SGE_", "LSB_", "LSF_", "OAR_", "FLUX_", "_CONDOR_", "PMI"),
+    *("SSH_", "DBUS_", "KRB5", "XDG_RUNTIME_", "XDG_SESSION_", "SWARM_"),
+)
+_LOGIN_NAMES: Final = frozenset(
+    {"DISPLAY", "HOST", "HOSTNAME", "LOGNAME", "NCPUS", "NSLOTS", "OLDPWD", "PWD", "SHELLOPTS", "SHLVL", "USER", "_"}
+    | {"BASHOPTS", GPU_VARIABLE, "EUID", "PPID", "TEMP", "TMP", "TMPDIR", "UID", "XAUTHORITY"}
+    | {"GPU_DEVICE_ORDINAL", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "SSHPASS", "XDG_CACHE_HOME"}
+)
+#: These select files or devices, of which a sandbox has its own. So do those that begin with ``LD_``.
+_SANDBOX_NAMES: Final = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | {"PYTHONHOME", "PYTHONPATH"}
 #: Jupyter sets these for its own display.
 _DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
-_LOCAL_NAMES: Final = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | _DISPLAY_VARIABLES
+#: Python, Jupyter and libraries set these too, so a change need not be the program's.
+_RUNTIME_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
+_NO_GPU: Final = ("", "-1")
+
+
+def is_login_variable(name: str) -> bool:
+    """Return whether each machine has its own value of a variable, unless the program changes it."""
+    return name in _LOGIN_NAMES or name.startswith(_LOGIN_PREFIXES)
+
+
+def list_inheritable(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables and exported shell functions that a host gets if it runs calls in place."""
+    variables = {}
+    for name, value in environment.items():
+        is_function = name.startswith("BASH_FUNC_")  # a name such as sort_by_key does not make it a secret
+        if not is_login_variable(name) and not is_secret_variable("" if is_function else name, value):
+            variables[name] = value
+    return variables
 
 
 def list_variables(named: Collection[str], environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables that the caller has named, and those that the program has set and workers do not."""
     variables = {}
     for name, value in environment.items():
-        is_local = name.startswith(_LOCAL_PREFIXES) or name in _LOCAL_NAMES
         is_set = value != INITIAL_VARIABLES.get(name)
-        if name in named or (is_set and not is_local):
+        if name in named or (is_set and not _is_reserved(name)):
             variables[name] = value
     return variables
+
+
+class VariableChanges:
+    """The program's changes to its environment that ``list_variables`` omits.
+
+    Args:
+        named: The variables that the caller has named.
+        environment: The program's variables.
+        secrets: The check of its pickles.
+        exported: Its variables when it started its hosts, if that was after its own start.
+
+    Attributes:
+        in_place: The changes for calls that run in place. A removed variable has None.
+        portable: Those that also apply in a sandbox.
+        unportable: Those that a sandbox cannot follow.
+    """
+
+    def __init__(
+        self, named: Collection[str], environment: Mapping[str, str], secrets: SecretCheck, exported: Mapping[str, str]
+    ) -> None:
+        self.in_place: Final[dict[str, str | None]] = {}
+        self.portable: Final[dict[str, str]] = {}
+        self.unportable: Final[dict[str, str]] = {}
+        inherited = _read_inherited()
+        for name in sorted({*inherited, *exported, *environment} - list_variables(named, environment).keys()):
+            value = environment.get(name)
+            if name.startswith("SWARM_") or value == inherited.get(name) == (exported or inherited).get(name):
+                continue
+            if value is None:
+                self.in_place[name] = None
+            elif secrets.is_public(value) and not is_secret_variable(name, value):
+                self.in_place[name] = value
+                self._classify(name, value, inherited.get(name))
+
+    def _classify(self, name: str, value: str, inherited: str | None) -> None:
+        if value == inherited or _is_set_by_runtime(name, value) or _adds_package_paths(value, inherited or ""):
+            return
+        hides_gpus = name == GPU_VARIABLE and value in _NO_GPU
+        if (name in _SANDBOX_NAMES or name.startswith("LD_")) and not hides_gpus:
+            self.unportable[name] = value
+        else:
+            self.portable[name] = value
+
+
+def _is_reserved(name: str) -> bool:
+    return name in _SANDBOX_NAMES or name in _DISPLAY_VARIABLES or name.startswith(_RUNTIME_PREFIXES)
+
+
+def _read_inherited() -> dict[str, str]:
+    """Return the variables that the script has found at its start. ``swarm python`` restores some before that."""
+    variables = dict(INITIAL_VARIABLES)
+    if launch := variables.get("SWARM_LAUNCH"):
+        variables.pop("PYTHONPATH", None)
+        variables.update(json.loads(launch)["variables"])
+    return variables
+
+
+def _is_set_by_runtime(name: str, value: str) -> bool:
+    """Return whether a variable only configures this process's own display, debugger, encoding or threads."""
+    if name == "MPLBACKEND":
+        return value.startswith("module://")
+    if name == "LC_CTYPE":
+        return value in ("C.UTF-8", "C.utf8", "UTF-8")  # see PEP 538
+    return name in _DISPLAY_VARIABLES or name == "PWD" or name.startswith(("KMP_", "PYDEVD_"))
+
+
+def _adds_package_paths(value: str, inherited: str) -> bool:
+    """Return whether a search path has gained only directories of packages. Their import on a worker adds its own."""
+    packages = tuple(f"{entry}/" for entry in map(str, sys.path) if entry.endswith("-packages"))
+    added = set(value.split(os.pathsep)) - {"", *inherited.split(os.pathsep)}
+    return bool(added) and all(entry.startswith(packages) for entry in added)
 
 
 def list_words(code: str) -> set[str]:

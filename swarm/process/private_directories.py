@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import hmac
 import itertools
 import os
 import shutil
@@ -18,6 +19,8 @@ from swarm.process.locks import try_lock
 __all__: list[str] = []
 
 _RUNS: Final = ".runs"
+_SECRET: Final = ".secret"  # noqa: S105 -- it is a suffix
+_SECRET_BYTES: Final = 32
 #: An empty root takes a few megabytes, and it fails if its disk fills up.
 _MIN_FREE_BYTES: Final = 100_000_000
 
@@ -46,6 +49,15 @@ def reserve_directory(command: str) -> Iterator[Path | None]:
                 return
 
 
+def derive_result_key(directory: Path, command: str) -> str:
+    """Return a secret that lasts as long as a directory's results. Other commands there get other secrets."""
+    path = directory.with_suffix(_SECRET)
+    path.touch(mode=0o600)
+    if path.stat().st_size != _SECRET_BYTES:
+        path.write_bytes(os.urandom(_SECRET_BYTES))
+    return hmac.digest(path.read_bytes(), os.fsencode(command), "sha256").hex()
+
+
 def note_journal(directory: Path, journal: Path) -> None:
     """Keep a directory while a journal's run is unfinished."""
     with contextlib.suppress(OSError), directory.with_suffix(_RUNS).open("a") as file:
@@ -60,6 +72,7 @@ def delete_unneeded() -> None:
             with path.open("a") as lock:
                 if not _is_needed(path) and try_lock(lock):
                     shutil.rmtree(path.with_suffix(""), ignore_errors=True)
+                    path.with_suffix(_SECRET).unlink(missing_ok=True)
         for hint in filter(retention.has_expired, parent.glob("command-*")):
             hint.unlink()
 

@@ -260,3 +260,53 @@ def test_a_file_that_the_script_never_closes_is_complete(caller):
     done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": source})
     assert (caller.directory / "out.txt").read_text() == "[1, 2]\n"
     assert "Traceback" not in done.stderr
+
+
+SURROUNDINGS = """
+import concurrent.futures, os, random, subprocess, tempfile
+import xml.etree.ElementTree as ET
+
+os.environ["PATH"] = os.path.abspath("tools") + ":" + os.environ["PATH"]
+os.environ["CUDA_VISIBLE_DEVICES"] = "1"
+os.environ["TMPDIR"] = os.path.abspath("data")
+del os.environ["REMOVED"]
+
+def look():
+    script = "sort; by_key; echo $CUDA_VISIBLE_DEVICES ${REMOVED-unset} $HOSTNAME"
+    return *subprocess.check_output(["bash", "-c", script], text=True).split(), os.path.relpath(tempfile.gettempdir())
+
+def work(action):
+    with open("log", "a") as file:
+        print(action, file=file)
+    if action == "crash":
+        os._exit(1)
+    if action == "import":
+        raise ImportError("not today")
+    return ET.Element(action), random.Random(1)
+
+with concurrent.futures.ProcessPoolExecutor() as pool:
+    print(*pool.submit(look).result())
+    print(pool.submit(work, "element").result()[0].tag)
+    for actions in (["import"], ["first", "import"], ["second", "crash"]):
+        try:
+            list(pool.map(work, actions, chunksize=2))
+        except Exception as error:
+            print(isinstance(error, concurrent.futures.BrokenExecutor))
+print(*open("log").read().split())
+"""
+
+
+def test_calls_in_place_have_the_programs_variables_and_run_once(caller):
+    write_files(caller.directory, {"tools/sort": "#!/bin/sh\necho own", "main.py": SURROUNDINGS})
+    (caller.directory / "tools/sort").chmod(0o755)
+    caller.variables |= {"BASH_FUNC_by_key%%": "() { echo function; }", "REMOVED": "1", "HOSTNAME": "login"}
+
+    done = run(caller, "--on", f"{HERE} CUDA_VISIBLE_DEVICES=0,1 HOSTNAME=node", "--no-local", "main.py")
+
+    assert done.stdout.splitlines() == [
+        "own function 1 unset node data",
+        "element",
+        *("False", "False", "True"),
+        "element import first import second crash",
+    ], done.stderr
+    assert "may differ" not in done.stderr

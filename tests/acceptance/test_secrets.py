@@ -161,6 +161,21 @@ print(pool.apply(first), pool.apply(second))
     assert "Sending these environment variables: DB_PW" in messages
 
 
+def test_calls_leave_the_sandbox_once_the_program_changes_its_path(caller):
+    source = """
+def portable(): return os.popen("echo $MPLBACKEND").read()
+def sort(): return os.popen("sort /dev/null").read()
+os.system("mkdir -p tools; ln -sf /bin/echo tools/sort")
+for function, name, value in ((portable, "MPLBACKEND", "svg"), (sort, "PATH", "tools:" + os.environ["PATH"])):
+    os.environ[name] = value
+    with multiprocessing.Pool(1) as pool:
+        print(pool.apply(function))
+"""
+    messages, functions = compare(caller, source)
+    assert functions == {"main.portable"}
+    assert "workers set themselves (PATH)" in messages
+
+
 def test_a_lookup_in_a_shell_or_a_copy_also_runs_here(caller):
     source = """
 COMMAND = "echo $DB_PW"

@@ -28,6 +28,7 @@ from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import RESULT_TAG
+from swarm.content.signed_pickles import is_signed_pickle, sign_pickle
 from swarm.dropin.encoding import result_classes as classes
 from swarm.dropin.encoding.result_conversions import Conversion, find_conversion
 from swarm.errors import MalformedInput, UnsupportedValue
@@ -56,9 +57,9 @@ _Walk = Generator[tuple[Any, Callable[[], str]], int, int]
 
 
 def pack_result(
-    value: object, own_modules: Collection[str], *, may_pickle: bool, dumps: Callable[[object], bytes]
+    value: object, own_modules: Collection[str], *, may_pickle: bool, dumps: Callable[[object], bytes], key: str = ""
 ) -> object:
-    """Convert a result on the worker.
+    """Convert a result on the worker. With a key, it may be a signed pickle.
 
     Raises:
         UnsupportedValue: The result needs pickle, which is not allowed. The errors of ``dumps`` pass through.
@@ -67,6 +68,8 @@ def pack_result(
         return value
     if may_pickle:
         return {PICKLE: dumps(value)}
+    if key:
+        return {PICKLE: sign_pickle(dumps(value), key)}
     try:
         return {OBJECTS: _Packer(own_modules).pack(value)}
     except Rejection as rejection:
@@ -75,9 +78,9 @@ def pack_result(
 
 
 def unpack_result(
-    packed: Any, own_modules: Collection[str], *, may_pickle: bool, loads: Callable[[bytes], object]
+    packed: Any, own_modules: Collection[str], *, may_pickle: bool, loads: Callable[[bytes], object], key: str = ""
 ) -> object:
-    """Rebuild a result on the caller.
+    """Rebuild a result on the caller. A pickle needs ``may_pickle``, or a signature with the key.
 
     Raises:
         MalformedInput: The result is invalid, or has a class that is not allowed or not imported.
@@ -87,7 +90,7 @@ def unpack_result(
     with translate_errors():
         if OBJECTS in packed:
             return _Unpacker(own_modules).unpack(packed[OBJECTS])
-        if not may_pickle:
+        if not may_pickle and not is_signed_pickle(packed[PICKLE], key):
             raise MalformedInput("the worker sent a pickled result, which this job does not accept")
         return loads(packed[PICKLE])
 

@@ -12,6 +12,7 @@ import os
 import pickle
 import random
 import sys
+import tempfile
 import time
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -232,7 +233,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     if _process.loader.number != state:
         _process.loader = _Loader(state)
     is_initializer = own_modules is None
-    pack = functools.partial(pack_result, own_modules=own_modules or (), may_pickle=may_pickle, dumps=dumps)
+    pack = functools.partial(_pack, own_modules or (), may_pickle)
     with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
         group = _Group(parts, calls, limit_s, count_written)
         randomness = Randomness(is_wanted=reports_randomness)
@@ -261,6 +262,12 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                     break
     verdict = group.conclude(pack)
     return [*group.results, *randomness.list_verdicts(), *verdict]
+
+
+def _pack(own_modules: Sequence[str], may_pickle: bool, value: object) -> object:
+    in_place = get_in_place()
+    key = "" if in_place is None else in_place.result_key
+    return pack_result(value, own_modules, may_pickle=may_pickle, dumps=dumps, key=key)
 
 
 def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
@@ -298,6 +305,18 @@ def begin(settings: Mapping[str, Any]) -> None:
     apply_settings(settings)
     if "optimize" in settings:
         _optimize_imports(settings["optimize"])
+
+
+def change_variables_in_place(changes: Mapping[str, str | None]) -> None:
+    """Apply ``VariableChanges.in_place``. Only the hosts of ``--on`` get this step, and they have this release."""
+    if get_in_place() is None:
+        return
+    for name, value in changes.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+    tempfile.tempdir = None  # it caches TMPDIR
 
 
 @functools.cache

@@ -51,7 +51,8 @@ class Witness:
         journal: The path of the journal.
         started_ns: The start of the run.
         is_resumed: Record everything, however long that takes.
-        is_remote: The calls run in place on another machine, whose worker relays their output.
+        is_remote: The calls run in place on another machine, whose worker relays their output. Everything is recorded,
+            because the caller must look up each written file again.
 
     Attributes:
         budget: Once it is spent, only appends are noted, and no further task can be reused.
@@ -59,7 +60,7 @@ class Witness:
     """
 
     def __init__(self, journal: bytes, started_ns: int, is_resumed: bool = False, *, is_remote: bool = False) -> None:
-        self.budget: Final = Budget(math.inf if is_resumed else _FREE_S)
+        self.budget: Final = Budget(math.inf if is_resumed or is_remote else _FREE_S)
         self.written: list[bytes] = []
         self._is_remote: Final = is_remote
         self._journal: Final = JournalWriter(journal)

@@ -132,7 +132,11 @@ class _Agent:
     def _describe_program(self, settings: Mapping[str, Any]) -> None:
         """Write a ``swarm.worker.code.in_place.Program``."""
         variables = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-        fields = {"python": settings["python"], "paths": settings["paths"], "variables": variables}
+        fields = {
+            "python": settings["python"],
+            "paths": settings["paths"],
+            "variables": variables | settings["variables"],
+        }
         self._write_for_worker("in-place.json", {**fields, "records": str(self._records_path)})
 
     def _write_for_worker(self, name: str, fields: Mapping[str, object]) -> None:

@@ -24,6 +24,8 @@ SOCKET_FILE: Final = "hub"
 PROMPT_FILE: Final = "prompt"
 #: The descriptor with which a hub gets its listening socket.
 LISTENER: Final = 3
+#: The shell that starts a hub may drop variables with unusual names, such as bash's functions, so they are renamed.
+ESCAPED_PREFIX: Final = "SWARM_ESCAPED_"
 _BACKLOG: Final = 128
 _MAX_COMMAND_CHARS: Final = 10_000
 _MAIN: Final = "from swarm.dropin.hosts.start import run_hub; run_hub()"
@@ -59,6 +61,13 @@ def listen_privately(prefix: str, name: str) -> tuple[str, _socket.socket]:
     return directory, listener
 
 
+def _escape_variables() -> dict[str, str]:
+    return {
+        name if name.isidentifier() and name.isascii() else ESCAPED_PREFIX + os.fsencode(name).hex(): value
+        for name, value in os.environ.items()
+    }
+
+
 class Survey(NamedTuple):
     """What a hub knows about its hosts. One that has not answered yet may run calls in place."""
 
@@ -71,11 +80,15 @@ class Hub:
 
     Attributes:
         has_answered: It has started, so a request will not have to wait for that.
+        result_key: The key with which hosts sign their pickles, after ``log_in``. See ``swarm.content.signed_pickles``.
+        variables: The environment that it has inherited, if a pool has started it.
     """
 
     def __init__(self, directory: str) -> None:
         self.directory: Final = directory
         self.has_answered = False
+        self.result_key = ""
+        self.variables: dict[str, str] = {}
 
     @classmethod
     def start(
@@ -87,7 +100,7 @@ class Hub:
             places: Where it starts workers.
             command: The program's interpreter and its arguments.
             installation: The one with which it runs.
-            options: The ``grants``, ``read`` and ``files`` of ``swarm.dropin.hosts.start.Program``.
+            options: The other fields of ``swarm.dropin.hosts.start.Program``.
         """
         directory, listener = listen_privately("swarm-hub", SOCKET_FILE)
         arguments = {"pid": os.getpid(), "directory": directory, "places": places, **options}
@@ -96,7 +109,9 @@ class Hub:
             listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
             source = listener_copy if listener.fileno() == LISTENER else listener.fileno()
             argv = [*_IN_BACKGROUND, *installation.build_command(_MAIN), json.dumps(arguments)]
-            pid = os.posix_spawn(argv[0], argv, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, source, LISTENER)])
+            pid = os.posix_spawn(
+                argv[0], argv, _escape_variables(), file_actions=[(os.POSIX_SPAWN_DUP2, source, LISTENER)]
+            )
             os.close(listener_copy)
         finally:
             listener.close()
@@ -107,6 +122,7 @@ class Hub:
     def log_in(self, journal: str | None) -> dict[str, str]:
         """Wait for the root, and return the variables that log in to it. Calls that run in place use the journal."""
         login = self._request("log_in", journal=journal)
+        self.result_key = login["result_key"]
         return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
 
     def check(self) -> Survey:

@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import attrs
 
+from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.dropin.hosts.effects import Effects
 from swarm.dropin.hosts.link import Link, LinkLost, Socket
 from swarm.dropin.hosts.messages import Messages
@@ -22,6 +23,7 @@ from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts, Shell, build_command
 from swarm.formatting.counts import number_of
+from swarm.privacy.variables import list_inheritable
 
 __all__: list[str] = []
 
@@ -47,8 +49,11 @@ _NO_SANDBOX_NOTICE: Final = (
 class Root(Protocol):
     """The hub's private root. A worker is identified by a label that only it has. The coroutines wait for the start."""
 
+    #: The key for the hosts whose results are unpickled.
+    result_key: str
+
     async def log_in(self, journal: str | None) -> dict[str, str]:
-        """Return the ``url`` and the ``key`` with which the program can send code, given its journal."""
+        """Return the program's ``url``, ``key`` and ``result_key``, given its journal."""
 
     async def invite(self) -> str:
         """Return a join link for one trusted worker."""
@@ -61,6 +66,9 @@ class Root(Protocol):
 
     def list_addresses(self, label: str) -> Sequence[str]:
         """Return the multiaddrs of a worker's peer, if it has one."""
+
+    async def has_tasks(self, label: str) -> bool:
+        """Return whether a worker has tasks whose results have not arrived."""
 
     async def remove_worker(self, label: str) -> int:
         """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
@@ -160,6 +168,8 @@ class Connection:
         if not self._has_worked:
             self._report(State.FAILED, str(error), error.hint)
             return False
+        # The records omit a call that has only just started, and one whose result was on its way.
+        has_lost_calls = self.is_in_place and await self._hub.root.has_tasks(label)
         if await self._hub.root.remove_worker(label):
             self._fruitless = 0
         elif self._host and self._hub.demand.is_recent:
@@ -169,7 +179,7 @@ class Connection:
             self._report(State.FAILED, f"{_MAX_FRUITLESS} workers in a row finished no call: {error}", error.hint)
         elif not (was_unreachable and self._is_unreachable):
             self._report(State.LOST, str(error), error.hint)
-        if effects.has_unfinished:
+        if has_lost_calls or effects.has_unfinished:
             self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
         return not is_final
 
@@ -227,8 +237,12 @@ class Connection:
         options = [f"--label={label}", f"--name={shell.host[:64]}"]
         if plan.sandbox is not None:
             options += [f"--grant={grant}" for grant in self._hub.grants]
+        variables = list_inheritable(os.environ) if plan.python else {}  # sh cannot export bash's functions
+        if plan.may_pickle:
+            variables[KEY_VARIABLE] = self._hub.root.result_key
         link.send_message(
             options=options,
+            variables=variables,
             python=plan.python,
             sandbox=plan.sandbox,
             paths=list(self._hub.supplies.paths) if plan.python else [],

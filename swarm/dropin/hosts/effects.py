@@ -1,4 +1,7 @@
-"""The records of the calls that run in place. They serve ``--resume``, and name the files that a lost call has left."""
+"""The records of the calls that run in place.
+
+They serve ``--resume``, and name the files that a lost call has left, and those that this machine must look up again.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,7 @@ from swarm.dropin.resuming.records import (
     Witnessed,
 )
 from swarm.formatting.paths import show_path
+from swarm.process.file_caches import refresh_paths
 
 __all__: list[str] = []
 
@@ -62,6 +66,6 @@ class Effects:
         if isinstance(record, Opened):
             self._unfinished.setdefault(record.task, set()).add(record.path)
         elif isinstance(record, Witnessed):
-            self._unfinished.pop(record.task, None)
+            refresh_paths({*self._unfinished.pop(record.task, ()), *record.written})
         if (journal := self._get_journal()) is not None:
             _open_journal(os.fsencode(journal)).append(record)

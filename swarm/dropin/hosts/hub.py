@@ -29,7 +29,7 @@ class Hub:
     """The hub of one program."""
 
     def __init__(self, program: Program, root: Root) -> None:
-        supplies = Supplies(program.python, program.read, program.files)
+        supplies = Supplies(program.python, program.read, program.files, program.script_directory)
         prompts = Prompts(Path(program.directory), supplies.installation)
         self.messages: Final = Messages(prompts.is_open)
         self.peers: Final = Peers(root.list_addresses, supplies.build, self.messages.say_once)

@@ -79,7 +79,7 @@ class Link:
         pipes: The input and the output.
         on_message: Gets each message from the other end.
         connect: On the hub, opens a connection to its server.
-        on_records: On the hub, gets each piece of the records.
+        on_records: On the hub, gets each piece of the records in a thread. Later frames wait for it.
         before_data: On the agent, called before any of the worker's data is sent.
     """
 
@@ -112,7 +112,7 @@ class Link:
         self._start(self._ping())
         try:
             while True:
-                self._dispatch(*await self._receive())
+                await self._dispatch(*await self._receive())
         finally:
             for task in self._tasks:
                 task.cancel()
@@ -151,12 +151,12 @@ class Link:
                 return data
         raise LinkLost("it has sent data that cannot be decompressed")
 
-    def _dispatch(self, kind: int, number: int, payload: bytes) -> None:
+    async def _dispatch(self, kind: int, number: int, payload: bytes) -> None:
         stream = self._streams.get(number)
         if kind == Kind.MESSAGE:
             self._on_message(json.loads(payload))
         elif kind == Kind.RECORDS:
-            self._on_records(payload)
+            await asyncio.to_thread(self._on_records, payload)
         elif kind == Kind.OPEN:
             if self._connect is None or stream is not None or len(self._streams) >= _MAX_STREAMS:
                 raise LinkLost("it has opened too many connections")

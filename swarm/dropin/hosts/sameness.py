@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from swarm.dropin.hosts.client import Installation
 from swarm.dropin.hosts.shell import HostError, Shell
-from swarm.formatting.secrets import is_secret_variable
+from swarm.privacy.variables import list_inheritable
 
 __all__: list[str] = []
 
@@ -28,16 +28,6 @@ print(json.dumps([sys.executable, "%d.%d" % sys.version_info[:2], digest]))"""
 _STAMP: Final = "import os, sys; s = os.fstat(os.open(sys.argv[1], os.O_RDONLY)); print(s.st_ino, s.st_ctime_ns)"
 #: These variables decide whether an interpreter starts, and where it finds packages.
 _PYTHON_NAMES: Final = ("HOME", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONNOUSERSITE", "PYTHONPATH", "PYTHONUSERBASE")
-#: These variables describe a machine, a login or a batch job, so a host keeps its own.
-_LOCAL_PREFIXES: Final = (
-    *("SLURM", "SRUN_", "PBS_", "SGE_", "LSB_", "LSF_", "OAR_", "FLUX_", "_CONDOR_", "PMI"),
-    *("SSH_", "DBUS_", "KRB5", "XDG_RUNTIME_", "XDG_SESSION_", "SWARM_"),
-)
-_LOCAL_NAMES: Final = frozenset(
-    {"DISPLAY", "HOST", "HOSTNAME", "LOGNAME", "NCPUS", "NSLOTS", "OLDPWD", "PWD", "SHELLOPTS", "SHLVL", "USER", "_"}
-    | {"BASHOPTS", "CUDA_VISIBLE_DEVICES", "EUID", "PPID", "TEMP", "TMP", "TMPDIR", "UID", "XAUTHORITY"}
-    | {"GPU_DEVICE_ORDINAL", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "SSHPASS", "XDG_CACHE_HOME"}
-)
 
 
 class Environment(NamedTuple):
@@ -84,14 +74,35 @@ async def has_path(shell: Shell, path: str, python: str, *, is_written: bool) ->
         return False
 
 
+async def can_change(shell: Shell, directories: Iterable[str]) -> bool:
+    """Return whether a host can replace files in one of this machine's directories. Its own word does not count."""
+    for directory in directories:
+        with contextlib.suppress(OSError):  # this machine cannot write there either
+            descriptor, path = tempfile.mkstemp(dir=directory, prefix=".swarm-")
+            os.close(descriptor)
+            try:
+                await shell.run(f"rm -f {shlex.quote(path)}")
+            finally:
+                is_removed = not _remove(path)
+            if is_removed:
+                return True
+    return False
+
+
+def _remove(path: str) -> bool:
+    """Return whether a file still existed. Unlike a lookup, a removal is never answered from a cache."""
+    try:
+        os.unlink(path)
+    except FileNotFoundError:
+        return False
+    return True
+
+
 def export_variables(names: Iterable[str] = os.environ) -> str:
     """Return the statement that gives a shell some of the program's variables, apart from those that look secret."""
-    assignments = []
-    for name in filter(os.environ.__contains__, names):
-        value = os.environ[name]
-        is_local = name in _LOCAL_NAMES or name.startswith(_LOCAL_PREFIXES)
-        if name.isidentifier() and name.isascii() and not is_local and not is_secret_variable(name, value):
-            assignments.append(f"{name}={shlex.quote(value)}")
+    variables = list_inheritable(os.environ)
+    valid = [name for name in names if name in variables and name.isidentifier() and name.isascii()]
+    assignments = [f"{name}={shlex.quote(variables[name])}" for name in valid]
     return f"export {' '.join(assignments)}" if assignments else ":"
 
 

@@ -44,6 +44,7 @@ class Plan(NamedTuple):
         sandbox: The path of bubblewrap, if calls can be isolated.
         sandbox_problem: Otherwise, the reason, unless they run in place.
         peer_archive: What the worker needs to exchange inputs. One that runs calls in place has few inputs.
+        may_pickle: The host can change the program's code, so refusing its pickles would protect nothing.
     """
 
     command: str
@@ -51,6 +52,7 @@ class Plan(NamedTuple):
     sandbox: str | None = None
     sandbox_problem: str = ""
     peer_archive: Archive | None = None
+    may_pickle: bool = False
 
 
 class Supplies:
@@ -58,9 +60,11 @@ class Supplies:
 
     Attributes:
         paths: The paths that a host must share to run calls in place, and whether calls write to each.
+        script_directory: The directory from which the program imports its own modules.
     """
 
-    def __init__(self, python: str, read: Sequence[str], files: Sequence[str]) -> None:
+    def __init__(self, python: str, read: Sequence[str], files: Sequence[str], script_directory: str) -> None:
+        self.script_directory: Final = script_directory
         self.paths: Final = {**dict.fromkeys(read, False), **dict.fromkeys([os.getcwd(), *files], True)}
         self.umask: Final = os.umask(0o077)
         os.umask(self.umask)
@@ -111,7 +115,9 @@ class Setup:
             await self._install(parts)
             command = self._build_command(program.python, parts)
         await self._shell.run(sameness.export_variables())
-        return Plan(command, python=program.python)
+        # The interpreter's directory comes first, because the program may be listing the other.
+        code = (os.path.dirname(program.python), self._supplies.script_directory)
+        return Plan(command, python=program.python, may_pickle=await sameness.can_change(self._shell, code))
 
     async def prepare_sandbox(self) -> Plan:
         program = await asyncio.shield(self._supplies.program)

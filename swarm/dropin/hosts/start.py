@@ -13,7 +13,7 @@ import threading
 from concurrent.futures import Future
 from typing import Final, NamedTuple
 
-from swarm.dropin.hosts.client import LISTENER
+from swarm.dropin.hosts.client import ESCAPED_PREFIX, LISTENER
 from swarm.dropin.hosts.places import Place
 from swarm.process.fast_import import configure_process
 
@@ -30,6 +30,7 @@ class Program(NamedTuple):
         directory: The hub's own directory, which is removed when the program ends.
         python: The program's interpreter.
         command: Its working directory and arguments.
+        script_directory: The directory from which it imports its own modules.
         grants: The values of ``--grant``. ``read`` and ``files`` have those of the two other options.
         ended: It is set when the program has ended.
     """
@@ -38,6 +39,7 @@ class Program(NamedTuple):
     directory: str
     python: str
     command: str
+    script_directory: str
     grants: list[str]
     read: list[str]
     files: list[str]
@@ -46,6 +48,9 @@ class Program(NamedTuple):
 
 def run_hub() -> None:
     arguments = json.loads(sys.argv[1])
+    for name in list(os.environ):
+        if name.startswith(ESCAPED_PREFIX):
+            os.environ[os.fsdecode(bytes.fromhex(name.removeprefix(ESCAPED_PREFIX)))] = os.environ.pop(name)
     os.set_inheritable(LISTENER, False)
     pid = arguments.pop("pid")
     arguments["places"] = [Place(*place) for place in arguments["places"]]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,8 @@ from swarm.content.calls import IN_PLACE_LABEL
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.counts import POOLS
+from swarm.dropin.encoding.pickling import pickle_alone
+from swarm.dropin.guest.runner import change_variables_in_place
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.state import Layer, State
@@ -50,14 +53,23 @@ class OwnHosts(OtherMachines):
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         super().__init__(pool, environment)
-        self.witness = pool.recorder.witness
         self._falls_back: Final = pool.placement.falls_back
+        witness = pool.recorder.witness
+        self._journal: Final = None if witness is None else os.fsdecode(witness[0])
+        # The hub needs the calls' records even without a journal.
+        self.witness = witness or (os.fsencode(os.devnull), time.time_ns(), False)
         self._hub: Final = open_hub(pool.options)
+        self._exported = self._hub.variables
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
-        self._environment = self._hub.log_in(None if self.witness is None else os.fsdecode(self.witness[0]))
+        self._environment = self._hub.log_in(self._journal)
+        self.result_key = self._hub.result_key
         self._check_room()
         return super().connect(resources)
+
+    def pickle_variables(self) -> bytes:
+        """Return the step that completes the environment of calls that run in place."""
+        return pickle_alone(change_variables_in_place, (self._changes.in_place,))
 
     def wait_for_processes(self, run: Run) -> int:
         self._wait_for_workers(run)

@@ -59,7 +59,7 @@ from swarm.pool.starter import Ending, Starter
 from swarm.pool.swarms import LocalSwarm, SharedSwarm, get_connections, run_initializer
 from swarm.privacy.known import list_settings
 from swarm.privacy.pickles import SecretCheck
-from swarm.privacy.variables import Variables, list_variables
+from swarm.privacy.variables import VariableChanges, Variables, list_variables
 from swarm.process.platform import count_cores
 from swarm.wire import MAX_REQUIRED_LABELS
 from swarm.wire.workers import KindSupport
@@ -89,6 +89,7 @@ class OtherMachines(SharedSwarm):
     Attributes:
         is_fork: The processes already have the program's globals, and have run its initializer.
         may_pickle: Results are unpickled.
+        result_key: Those that are signed with this key are unpickled in any case.
         witness: The arguments of ``get_witness``, if the processes must record what their calls do.
         size: The number of calls that can run at once, or 0 until that is known.
         round_trip_s: The time of the quickest request to the root.
@@ -105,6 +106,7 @@ class OtherMachines(SharedSwarm):
     __module__ = _RELEASED_MODULE
     is_fork = False
     is_in_place = False
+    result_key = ""
     witness: tuple[bytes, int, bool] | None = None
     size = 0
     round_trip_s = math.inf
@@ -112,6 +114,7 @@ class OtherMachines(SharedSwarm):
     lacks_python = False
     is_drop_in = True
     variables: Variables
+    _changes: VariableChanges
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         options = pool.options
@@ -141,6 +144,7 @@ class OtherMachines(SharedSwarm):
         self._trusts_workers: Final = self.job_options.trusted_only or bool(options.places)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
+        self._exported: Mapping[str, str] = {}
         #: The words of the bundle's modules.
         self._words: set[str] | None = None
         self._modules: Final[set[str]] = set()
@@ -185,7 +189,8 @@ class OtherMachines(SharedSwarm):
     def read_settings(self, program: Globals) -> dict[str, Any]:
         named = self._named_variables
         self._secrets = SecretCheck(named)
-        values = list_variables(named, program.environment)
+        self._changes = VariableChanges(named, program.environment, self._secrets, self._exported)
+        values = list_variables(named, program.environment) | self._changes.portable
         self.variables = Variables(values, named, self.layout.shared, list_settings(), self._secrets)
         settings = program.settings | {"variables": self.variables.sent, "logging": program.logging}
         if withheld := sorted(self.variables.withheld):  # a needless key would change the fingerprints of later steps
@@ -194,7 +199,7 @@ class OtherMachines(SharedSwarm):
 
     def list_variables(self, _settings: Mapping[str, Any]) -> Mapping[str, str]:
         """Return the variables on which results depend."""
-        return self.variables.eligible
+        return self.variables.eligible | self._changes.unportable
 
     def release_variables(self, state: State) -> Layer | None:
         """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""
@@ -324,11 +329,14 @@ class OtherMachines(SharedSwarm):
             relay=OutputRelay(self._client, ""),
             own_modules=context.globals.state.own_modules,
             may_pickle=self.may_pickle,
+            result_key=self.result_key,
             variables=self.variables,
         )
 
     def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
         """Return a function's route. It has a new bundle if the pickles need further modules."""
+        if self._changes.unportable and not self.is_in_place:
+            self._router.refuse(reasons.MACHINE_VARIABLE.about(list_names(list(self._changes.unportable))))
         new = state.modules - self._modules
         if self._code is None or not all(_has_module(self._code[0], module) for module in new):
             project = self._collect(sorted(self._modules | new))
@@ -366,6 +374,7 @@ class OtherMachines(SharedSwarm):
             relay=self._relay,
             own_modules=state.own_modules,
             may_pickle=self.may_pickle,
+            result_key=self.result_key,
             variables=self.variables,
             gaps=self.gaps,
         )

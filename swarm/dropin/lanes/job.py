@@ -378,7 +378,7 @@ class JobLane(Lane):
                 self._swarm.stragglers.record_result(used.name, result, len(indexes))
             suspects.update(outcomes.list_doubtful(has_new_packages=used.refresh() is not used))
             suspects.intersection_update(indexes[1:])  # the failure of the first call is the task's own
-        elif len(calls) > 1 and self._may_split(result):
+        elif len(calls) > 1 and self._may_split(outcomes):
             NOTICES.add(f"A group of calls of {used.name}() failed as a whole, so each of them runs again by itself.")
             suspects.update(indexes)
         if calls[0].shared is not None and not self._accept_shared(attempts.group, calls[0].shared, outcomes):
@@ -436,8 +436,11 @@ class JobLane(Lane):
             warn_of_divided_chunk(group.name)
         return False
 
-    def _may_split(self, result: Result) -> bool:
+    def _may_split(self, outcomes: Outcomes) -> bool:
         """Return whether one call may have failed a whole task, and whether it is free to find out which."""
+        if outcomes.environment.is_in_place:  # the calls' effects would repeat
+            return False
+        result = outcomes.result
         if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._swarm.is_sharing:
             return False
         return not self._swarm.job_options.reward_wei

@@ -78,6 +78,7 @@ def launch_program(
         if not is_dry_run:
             if places:
                 access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
+                access["script_directory"] = _find_script_directory(program.arguments)
                 launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
             is_dormant = not has_root or bool(with_local)
             launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
@@ -127,6 +128,11 @@ def _notify(notice: str) -> None:
     from swarm.formatting.terminal import wrap_notice
 
     print(wrap_notice(notice), file=sys.stderr, flush=True)
+
+
+def _find_script_directory(arguments: Sequence[str]) -> str:
+    _, index = split_flags(arguments)
+    return os.getcwd() if index is None else os.path.dirname(os.path.realpath(arguments[index]))
 
 
 def _build_variables(

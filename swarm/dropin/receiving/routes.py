@@ -24,7 +24,7 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.parts import holds_state
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.caches import find_cache
-from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.receiving.gaps import Gaps, is_unreturnable
 from swarm.dropin.receiving.output import OutputRelay
 from swarm.dropin.receiving.returned_files import Author, receive_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
@@ -45,6 +45,7 @@ class PickledRoute(Route):
     __slots__ = ()
     own_modules: Collection[str] = ()
     may_pickle = True
+    result_key = ""
 
     def find_missed_variable(self, _result: Result, /) -> str | None:
         """Return a withheld variable that a task has looked for. Its result then does not count."""
@@ -63,7 +64,9 @@ class PickledRoute(Route):
             succeed(future, result)
 
     def _unpack(self, packed: object) -> object:
-        return unpack_result(packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads)
+        return unpack_result(
+            packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads, key=self.result_key
+        )
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> Any:
         if result.reason == Reason.EXECUTOR_ERROR and report.error is not None:
@@ -84,6 +87,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     layout: Layout = attrs.field(eq=False)
     own_modules: Collection[str]
     may_pickle: bool
+    result_key: str = attrs.field(default="", repr=False)
     variables: Variables
     gaps: Gaps | None = None
 
@@ -182,7 +186,7 @@ class Outcomes:
             raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:
-            gap = gaps.judge_error(self._route.name, call, self.result, outcome[1])
+            gap = self._judge_error(gaps, call, outcome[1])
         elif not self._is_judged:
             self._is_judged = True
             self._value_gap = gaps.judge_value(self.result)
@@ -192,6 +196,11 @@ class Outcomes:
         if gap is not None:
             gaps.router.keep_call(self._route.name, gap)
             raise NeedsThisMachine
+
+    def _judge_error(self, gaps: Gaps, call: int, error: BaseException) -> Obstacle | None:
+        if is_unreturnable(error) and self.environment.is_in_place and not gaps.is_isolated(self.result):
+            return None  # the call has finished, so all of its effects would repeat
+        return gaps.judge_error(self._route.name, call, self.result, error)
 
     def _judge_files(self, gaps: Gaps, indexes: Iterable[int]) -> Obstacle | None:
         obstacles = () if self._files is None else map(self._files.find_obstacle, indexes)
@@ -231,7 +240,7 @@ class Outcomes:
 
     def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:
         """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""
-        if isinstance(self._route, SentPickledRoute):
+        if isinstance(self._route, SentPickledRoute) and not self.environment.is_in_place:
             for index, raised in enumerate(map(_read_raised, self._entries)):
                 if raised is not None and (has_new_packages or _is_import_error(raised)):
                     yield index

@@ -92,6 +92,8 @@ class Sender:
         if isinstance(self.swarm, OtherMachines):
             self._imitation = Imitation(self._pool, self.swarm, program, self._state)
             self._unsent.append(Layer(self._imitation.pickle_start(), [], []))
+        if isinstance(self.swarm, OwnHosts):
+            self._unsent.append(Layer(self.swarm.pickle_variables(), [], []))
         self._fingerprint = b""
         self._measure: tuple[int, ...] = ()
         self._has_arguments = False

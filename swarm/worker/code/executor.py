@@ -38,7 +38,7 @@ from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
-from swarm.worker.code.in_place import InPlaceProcess, read_program
+from swarm.worker.code.in_place import InPlaceProcess, forbid_repetition, read_program
 from swarm.worker.code.installed import InstalledPackages, Unpacked
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
@@ -143,6 +143,8 @@ class CodeExecutor(FunctionExecutor):
         try:
             outcome = await self._run_in_child(call, task, tools, partial(_attach_relay, relay))
         except TaskFailed as exc:
+            if self._program is not None:
+                forbid_repetition(exc)
             exc.report = await relay.add_to_report(exc.report)
             raise
         return msgspec.structs.replace(outcome, relayed=await relay.store(tools))

@@ -9,9 +9,13 @@ from typing import Final
 
 import msgspec
 
+from swarm.content.call_reports import decode_report, encode_report
+from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.layout import LAYOUT_FILE, Layout
+from swarm.executors.base import TaskFailed
 from swarm.functions.in_place import IN_PLACE_VARIABLE
 from swarm.functions.interpreter import Interpreter
+from swarm.model import Reason
 from swarm.worker.code.environments import Environment
 from swarm.worker.code.process import GuestProcess
 from swarm.worker.code.pythons import list_runtime
@@ -42,6 +46,17 @@ def read_program(agent: Path) -> Program | None:
     if not path.exists():
         return None
     return msgspec.convert(json.loads(path.read_bytes()), Program)  # msgspec refuses text that is not UTF-8
+
+
+def forbid_repetition(failure: TaskFailed) -> None:
+    """Keep the root and the caller from repeating calls that have started, because their effects remain."""
+    if failure.reason not in (Reason.CRASHED, Reason.EXECUTOR_ERROR, Reason.RUN_TOO_LONG):
+        return
+    failure.retryable = False
+    report = decode_report(failure.report)
+    if report.environment is None:  # the process has ended without its own report
+        environment = EnvironmentReport(OWN_PYTHON, is_in_place=True)
+        failure.report = encode_report(report.error, report.output, environment=environment)
 
 
 class InPlaceProcess(GuestProcess):

@@ -163,6 +163,17 @@ async def test_a_host_gets_no_other_variables_before_it_is_known_to_share_the_fi
     assert "hunter2" not in (tmp_path / "received").read_text()
 
 
+@pytest.mark.parametrize(
+    ("mount", "expected"), [("true", True), ('mount --bind -o ro "$0"', False), ("mount -t tmpfs none", False)]
+)
+async def test_a_host_must_show_that_it_can_change_the_code(tmp_path, mount, expected):
+    code = tmp_path / "code"
+    code.mkdir()
+    async with open_shell("unshare", "-rm", "sh", "-c", f'{mount} "$0" && exec sh', str(code)) as shell:
+        assert await sameness.can_change(shell, [str(code / "absent"), str(code)]) is expected
+    assert not list(code.iterdir())
+
+
 async def test_secret_variables_and_those_of_the_login_stay_here(monkeypatch):
     for name in ("API_TOKEN", "SLURM_JOB_ID", "SSH_AUTH_SOCK", "CONDA_PREFIX"):
         monkeypatch.setenv(name, f"value of {name}")
