@@ -1,0 +1,1 @@
+"""The runner and the programs of ``scripts/checks/gaps``."""
