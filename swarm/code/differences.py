@@ -78,7 +78,10 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
         if project.copying is not Copying.IF_USEFUL:  # otherwise, the environment will be sent
             yield Difference(Kind.SYSTEM_PROGRAM, name)
         return
-    if kind != Kind.EXTENSION:
+    if kind == Kind.DIRECTORY:
+        if not any(_find_paths(kind, name, project)):
+            yield from _compare(Kind.WRITTEN, name, project)
+    elif kind != Kind.EXTENSION:
         yield from _compare(kind, name, project)
     elif sys.modules.get(name) or name in project.modules:  # a library may try one for a GPU that neither machine has
         yield Difference(Kind.EXTENSION, name)
@@ -104,7 +107,7 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
     elif kind == Kind.PROGRAM:
-        yield from (Difference(Kind.PROGRAM, one) for one in _find_program(name))
+        yield from _find_program(name)
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
         yield Difference(Kind(kind), name)
     elif kind == Kind.VARIABLE:
@@ -145,11 +148,13 @@ def _find_own_module(name: str, project: Project) -> Iterator[Path]:
             yield directory
 
 
-def _find_program(name: str) -> Iterator[str]:
+def _find_program(name: str) -> Iterator[Difference]:
     if name == UNKNOWN_PROGRAM:
-        yield "one whose name is not in the command or its scripts"
+        yield Difference(Kind.PROGRAM, "one whose name is not in the command or its scripts")
+    elif (function := f"BASH_FUNC_{name}%%") in os.environ:  # see export -f
+        yield Difference(Kind.VARIABLE, function)
     elif shutil.which(name):
-        yield name
+        yield Difference(Kind.PROGRAM, name)
 
 
 def _compare_variables(observed: str) -> list[str]:

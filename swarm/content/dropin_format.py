@@ -46,6 +46,8 @@ ERROR_COPY: Final = "_swarm_copy"
 UNCHANGED: Final = "swarm-shared:unchanged"
 CHANGED: Final = "swarm-shared:changed"
 
+#: The JSON of a ``Clearance`` may follow this, after the pickles of a task's calls. Earlier workers ignore it.
+CLEARANCE_PREFIX: Final = b"\nswarm-clearance:"
 _NUMBER_PREFIX: Final = b"\nswarm-format:"
 _Function = TypeVar("_Function", bound=Callable[..., object])
 

@@ -23,6 +23,7 @@ PYTHON_LABEL_PREFIX: Final = "python:"
 MAX_OBSERVATIONS: Final = 500
 MAX_OBSERVED_BYTES: Final = 12_000
 MAX_NAME_CHARS: Final = 500
+MAX_DOUBTS: Final = 100
 #: A reported path is absolute, begins with one of these, or is relative to the code's directory.
 HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
@@ -92,10 +93,50 @@ class Kind(enum.StrEnum):
     ATTRIBUTES = "attributes"
     #: The name of a file or a directory that ``tempfile`` has created during this task, and that is gone again.
     REMOVED = "removed"
+    #: Only the supervisor reports the rest. This is a directory without files that a call has left on the worker.
+    DIRECTORY = "directory"
+    #: The reason why the record is incomplete.
+    UNOBSERVED = "unobserved"
+    #: These names begin with an identity (``swarm.functions.identities``) and a space. The first is a local address
+    #: to which a call has connected, and at which it does not listen itself.
+    LISTENER = "listener"
+    #: One of the host's own paths that a call has used. A slash and a stamp of its content may follow the identity.
+    HOST_PATH = "host_path"
+    #: A directory on the host's own disk, in which a call has left or changed a file.
+    HOST_OUTPUT = "host_output"
+    #: A temporary file that a call has left outside a sandbox.
+    SCRATCH = "scratch"
 
 
 #: A kind and a name. Later releases may add kinds.
 Observation = tuple[Annotated[str, Meta(max_length=16)], Annotated[str, Meta(max_length=MAX_NAME_CHARS)]]
+
+
+class Clearance(msgspec.Struct, frozen=True):
+    """A caller's permission to stop a call before a lasting effect, and what need not stop it. See ``hash_finding``."""
+
+    #: The findings that it has compared with its own machine, and that are no gaps.
+    findings: frozenset[int] = frozenset()
+    #: All of its variables. Only the user's own hosts learn those.
+    variables: frozenset[int] | None = None
+
+    def may_have(self, variable: str) -> bool:
+        return (
+            self.variables is None or variable.endswith("*") or hash_finding(Kind.VARIABLE, variable) in self.variables
+        )
+
+
+class Supervision(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What only the supervisor can say about a task."""
+
+    #: The calls from this index on have had no lasting effect.
+    repeatable_from: int = 0
+    #: The call after the last result was stopped before its first one.
+    is_stopped: bool = False
+    #: The findings that would stop a call, because the task's ``Clearance`` lacks them.
+    doubts: Annotated[tuple[int, ...], Meta(max_length=MAX_DOUBTS)] = ()
+    #: The index of the first call that each observation concerns, by the observation's index, unless that call's is 0.
+    first_calls: Annotated[dict[int, int], Meta(max_length=MAX_OBSERVATIONS)] = {}
 
 
 class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -114,6 +155,11 @@ class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     is_in_place: bool = False
     #: The shared files on which each call depends. Without this, it may depend on any.
     uses: TaskUses | None = None
+    supervision: Supervision | None = None
+
+
+def hash_finding(kind: Kind, name: str) -> int:
+    return zlib.crc32(f"{kind} {name}".encode(errors="replace"))
 
 
 def stamp_variable(name: str, value: str | None) -> str:

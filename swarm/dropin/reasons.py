@@ -28,6 +28,7 @@ class Obstacle(NamedTuple):
         is_repaired: Workers may try again at once.
         is_conflict: It counts only while the own lane runs calls too.
         spoils_others: The function's other attempts cannot be relied on either.
+        loses_output: If the attempt is kept, the run is incomplete.
     """
 
     kind: str | None
@@ -37,6 +38,7 @@ class Obstacle(NamedTuple):
     is_repaired: bool = False
     is_conflict: bool = False
     spoils_others: bool = False
+    loses_output: bool = False
 
     def about(self, *details: object) -> Obstacle:
         """Return a copy whose placeholders are filled in."""
@@ -78,6 +80,10 @@ _USE_RESULTS: Final = "To let workers help, exchange data only through arguments
 _USE_ARGUMENT: Final = "Pass the value as an argument."
 _USE_INITIALIZER: Final = "Set it in the pool's initializer."
 _USE_VARIABLE: Final = "Let calls read it from a variable, and send that with --env NAME."
+_USE_SHARED_DISK: Final = (
+    "To let that host help, use a directory that both machines see, or a relative path that you share. "
+    "For temporary files, set TMPDIR to one."
+)
 _MOVE_CLASS: Final = "Move the class into a module."
 
 # What the program uses. These are found before a call is sent.
@@ -189,6 +195,23 @@ NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with
 NETWORK: Final = Obstacle(
     Kind.NETWORK, "it needs the network{}", "To let workers help, their owners can start them with --grant network."
 )
+LOCAL_SERVER: Final = Obstacle(
+    Kind.LISTENER,
+    "it connected to a server that only this machine has:\n  {}",
+    "To let workers help, use an address that they can reach. A sandbox also needs --grant network.",
+)
+LISTED_DIRECTORY: Final = Obstacle(
+    Kind.PATH,
+    "it listed the working directory, which has files that are not shared, such as:\n  {}",
+    "To share them all, add --read . before the script's name, or read=['.'].",
+)
+OTHER_COPY: Final = Obstacle(
+    Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK
+)
+HOST_OUTPUT: Final = Obstacle(
+    Kind.WRITTEN, "it writes files on its host's own disk, in:\n  {}", _USE_SHARED_DISK, loses_output=True
+)
+INCOMPLETE_RECORD: Final = Obstacle(Kind.UNOBSERVED, "it could not be observed completely:\n\t{}")
 WITHHELD_VARIABLE: Final = Obstacle("withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True)
 LIBRARY_CACHE: Final = Obstacle(
     Kind.CACHE, "it looked for files in a cache that only this machine has:\n  {0}", "To share it, use:\n  {1} …"
@@ -240,7 +263,7 @@ REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {
 DIFFERENT_RESULT: Final = Obstacle(
     "difference",
     "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
-    "If a compiled library opens its files, share them with --read or --files.",
+    "Look for a setting, a program or a system file that differs between the machines.",
     spoils_others=True,
 )
 REPEATED_HEADER: Final = Obstacle(
@@ -273,9 +296,13 @@ UPDATED_FILE: Final = Obstacle(
 )
 
 
-def describe_difference(kind: Kind, name: str) -> Obstacle:
+def describe_difference(kind: Kind, name: str, *, is_in_place: bool = False) -> Obstacle:
     """Return the obstacle for a worker's observation. ``swarm.Pool`` warns of those too, and so it has their texts."""
-    return Obstacle(kind, *NOTICES.describe_difference(kind, name))
+    cause, remedy = NOTICES.describe_difference(kind, name)
+    loses_output = kind in (Kind.DESTINATION, Kind.READ_ONLY, Kind.WRITTEN)
+    if is_in_place and (loses_output or kind is Kind.PATH):
+        remedy = _USE_SHARED_DISK
+    return Obstacle(kind, cause, remedy, loses_output=loses_output)
 
 
 def describe_error(error: BaseException) -> Obstacle:

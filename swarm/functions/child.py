@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from swarm.content.call_reports import Undone
+from swarm.content.dropin_format import RUNNER
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
@@ -26,20 +27,20 @@ from swarm.executors.tracebacks import describe_exception
 from swarm.functions.definitions import get_definition, get_globals
 from swarm.functions.exceptions import Describer, make_encodable
 from swarm.functions.guest import (
-    CODE_DIRECTORY,
     add_remedy,
     enter_bundle,
     get_in_place,
     get_view,
+    install_observer,
     is_missing_from_lock,
     report_scratch_paths,
 )
 from swarm.functions.interpreter import NO_DESCRIPTOR
 from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
 from swarm.functions.modules import import_definitions, import_function
-from swarm.functions.observer import Observer
 from swarm.functions.paths import check_path, is_signed
 from swarm.functions.renewal import RENEWABLE_VARIABLE, fork_for_each_job
+from swarm.functions.reporter import Reporter
 from swarm.functions.stamps import ImportObserver
 from swarm.functions.state import stamp_globals
 from swarm.process.frames import encode_frame, read_frame
@@ -150,7 +151,7 @@ class _Runner:
         self._classes: dict[str, Mapping[str, type]] = {}
         self._observer: ImportObserver | None = None
         #: Only sent code has one.
-        self._guest: Observer | None = None
+        self._guest: Reporter | None = None
 
     def add_environment(self, response: Response, request: Request) -> Response:
         has_failed = response.reason is not None
@@ -161,7 +162,7 @@ class _Runner:
             report = msgspec.structs.replace(report, is_in_place=True)
         if view := get_view():
             response = msgspec.structs.replace(response, changes_path=view.take_changes(), is_crowded=view.is_crowded)
-        if self._guest.lacks_variable:
+        if self._guest.lacks_variable or self._guest.is_stopped:
             response = msgspec.structs.replace(response, is_crowded=True)
         return msgspec.structs.replace(response, environment=report)
 
@@ -177,8 +178,7 @@ class _Runner:
         if setup.bundle_path is not None and self._guest is None:
             bundle = Path(os.fsdecode(setup.bundle_path))
             enter_bundle(bundle)
-            self._guest = Observer(bundle / CODE_DIRECTORY, get_view(), get_in_place())
-            self._guest.install()
+            self._guest = install_observer(bundle, is_drop_in=RUNNER in setup.locations)
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}
             found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}

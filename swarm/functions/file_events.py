@@ -39,8 +39,16 @@ class Operation(enum.Enum):
     LIST = enum.auto()
     #: A directory is listed with ``os.scandir``, whose entries also give the status of its members.
     SCAN = enum.auto()
+    #: Only the supervisor reports these. A path is examined, is run, or gets another mode, owner or time.
+    TEST = enum.auto()
+    RUN = enum.auto()
+    SET_STATUS = enum.auto()
+
+    __hash__ = object.__hash__  # that of Enum is written in Python, and every event needs it several times
 
 
+#: With an absolute path, the kernel ignores ``dir_fd``. This value keeps ``lstat`` from stopping at the supervisor.
+UNOBSERVED: Final = 2**31 - 1
 #: The operation on each of an event's first arguments. Any descriptors of their directories are its last ones.
 _OPERATIONS: Final = {
     "os.chdir": (Operation.ENTER,),
@@ -71,7 +79,9 @@ _MODE_FLAGS: Final = {"a": os.O_APPEND, "w": os.O_TRUNC, "x": os.O_EXCL}
 #: A command may do anything to any file.
 COMMAND_EVENTS: Final = frozenset({"os.system", "subprocess.Popen"})
 #: The operations that change nothing.
-READING: Final = frozenset({Operation.READ, Operation.ENTER, Operation.LIST, Operation.SCAN})
+READING: Final = frozenset(
+    {Operation.READ, Operation.ENTER, Operation.LIST, Operation.SCAN, Operation.TEST, Operation.RUN}
+)
 #: A file that is opened without these flags is only read.
 WRITING_FLAGS: Final = os.O_ACCMODE | os.O_APPEND | os.O_EXCL | os.O_TRUNC
 

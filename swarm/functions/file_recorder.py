@@ -15,11 +15,12 @@ import posix  # the functions of os are wrapped
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
+from pathlib import PurePath
 from typing import Any, ClassVar, Final
 
 from swarm.content.file_uses import MEMBERS, Use
-from swarm.functions.file_events import AUDITED, Operation, decode_event, describe_call
+from swarm.functions.file_events import AUDITED, READING, Operation, decode_event, describe_call
 from swarm.functions.wrappers import (
     SCRIPT_SUFFIXES,
     SHELL_WORD,
@@ -62,7 +63,9 @@ _TIME_FIELDS: Final = frozenset({"st_ctime", "st_ctime_ns", "st_mtime", "st_mtim
 #: The output of these depends on the times of their files. No observation tells them from those that only read.
 _TIME_PROGRAMS: Final = frozenset({"7z", "date", "find", "gzip", "ls", "make", "pigz", "rsync", "stat", "tar", "zip"})
 _REDIRECTIONS: Final = {">": Operation.REPLACE, ">>": Operation.APPEND}
-_READS: Final = frozenset({Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.TRUNCATE})
+_READS: Final = frozenset(
+    {Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.RUN, Operation.TRUNCATE}
+)
 LISTINGS: Final = frozenset({Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY})
 
 
@@ -85,6 +88,12 @@ def find_functions(names: Iterable[str]) -> dict[str, Any]:
         except ImportError:  # Python may have been built without SQLite
             continue
     return functions
+
+
+def _list_prepared(changes: Sequence[tuple[Operation, str]]) -> set[str]:
+    """Return the directories of a call's outputs. It tests those only in order to create them."""
+    directories = {str(parent) for _, path in changes for parent in PurePath(path).parents}
+    return directories.union(path for operation, path in changes if operation is Operation.MAKE_DIRECTORY)
 
 
 class FileRecorder(abc.ABC):
@@ -126,6 +135,28 @@ class FileRecorder(abc.ABC):
             self._add_use(Use.LISTED, path + MEMBERS)
             if operation is Operation.SCAN and package not in _PATH_MODULES:
                 self._add_use(Use.STATUS, path + MEMBERS)
+
+    def note_supervised(
+        self, operations: Sequence[tuple[Operation, str]], programs: Collection[str], timed: Iterable[str]
+    ) -> None:
+        """Note the supervisor's record of a call, given its programs, and the paths whose times it used."""
+        changes = [(operation, path) for operation, path in operations if operation not in READING]
+        prepared = _list_prepared(changes)
+        for operation, path in changes:
+            self.note(operation, path)
+        for operation, path in operations:
+            if operation is Operation.TEST:
+                self._note_use(Use.WRITTEN if path in prepared else Use.READ, path)
+            elif operation in READING:
+                self.note(operation, path)
+        if not _TIME_PROGRAMS.isdisjoint(programs):
+            timed = {path for _, path in operations} - prepared - {path for _, path in changes}
+        for path in timed:
+            self._note_use(Use.STATUS, path)
+
+    @abc.abstractmethod
+    def give_up(self) -> None:
+        """Note that the record is incomplete from now on. The process may have cached whatever has been missed."""
 
     def note_command(self, command: Any) -> None:
         self._observe(self._on_system, command)

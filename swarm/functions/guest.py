@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import functools
 import json
@@ -22,6 +23,7 @@ from swarm._compat.importer import MovedLoader
 from swarm.content.layout import PREFIX_VARIABLE, read_layout
 from swarm.errors import ConfigurationError
 from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
+from swarm.functions.reporter import CallWatcher, Reporter
 from swarm.functions.view import View
 
 __all__: list[str] = []
@@ -40,6 +42,7 @@ _STANDARD_MODULES: Final = {
 
 _views: Final[list[View]] = []
 _in_place: Final[list[InPlace]] = []
+_watchers: Final = [CallWatcher()]
 
 
 class _Pool(Executor):
@@ -71,6 +74,31 @@ def get_in_place() -> InPlace | None:
     return _in_place[0] if _in_place else None
 
 
+def get_watcher() -> CallWatcher:
+    return _watchers[0]
+
+
+def install_observer(directory: Path, *, is_drop_in: bool) -> Reporter:
+    """Begin to observe the code of a bundle that this process has entered."""
+    observer = _choose_observer(is_drop_in=is_drop_in)(directory / CODE_DIRECTORY, get_view(), get_in_place())
+    observer.install()
+    _watchers[0] = observer
+    return observer
+
+
+def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
+    if is_drop_in and sys.platform == "linux":
+        with contextlib.suppress(ImportError):  # Python may have been built without ctypes
+            from swarm.functions.supervised import SupervisedObserver
+            from swarm.functions.supervisor.client import can_supervise
+
+            if can_supervise():
+                return SupervisedObserver
+    from swarm.functions.observer import Observer
+
+    return Observer
+
+
 def enter_bundle(directory: Path) -> None:
     """Make this process look like the program that has sent a bundle."""
     os.chdir(directory / CODE_DIRECTORY)
@@ -79,7 +107,8 @@ def enter_bundle(directory: Path) -> None:
     if layout is not None and IN_PLACE_VARIABLE in os.environ:
         _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))
     elif layout is not None:
-        _views.append(View(layout, os.environ.pop(PREFIX_VARIABLE, "")))
+        prefix = os.environ.pop(PREFIX_VARIABLE, "")
+        _views.append(View(layout, prefix and os.path.realpath(prefix)))
         sys.path[:0] = _views[0].layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
         os.replace = posix.replace = _move_across_layers(os.replace)

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import json
 import os
 import re
 import sys
-from collections.abc import Callable, Iterator
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from typing import Any, Final
@@ -24,7 +22,7 @@ __all__: list[str] = []
 
 #: A worker sets this for such a process, to a JSON list of the paths that are known to be shared, and ``records``.
 IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
-_NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
+NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
 _DESTRUCTIVE: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE, Operation.REPLACE, Operation.TRUNCATE})
 
 
@@ -51,7 +49,6 @@ class InPlace:
         #: Inner mount points come first, and the root directory is the empty string.
         self._mounts: Final = {path.rstrip("/"): kind for path, kind in sorted(read_mounts().items(), reverse=True)}
         self._shared_mounts: Final = set(map(self._find_mount, paths))
-        self._is_fork: Callable[[], bool] | None = None
         os.chdir(layout.directory)
         sys.path[:] = [*layout.search_path, *(entry for entry in sys.path if entry not in layout.search_path)]
         self._import_copies()
@@ -59,20 +56,12 @@ class InPlace:
     def is_shared(self, path: str) -> bool:
         """Return whether the caller presumably sees a path: it is on a verified file system, or on a remote one."""
         mount = self._find_mount(os.path.dirname(os.path.abspath(path)))
-        return mount in self._shared_mounts or _NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
+        return mount in self._shared_mounts or NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
 
-    @contextlib.contextmanager
-    def protect_files(self, is_fork: Callable[[], bool]) -> Iterator[None]:
-        """Keep imports from repeating what would destroy the program's files. A fork would not import again."""
+    def check_paths(self) -> None:
         for path in (self.layout.directory, *self.layout.shared):  # a later pool may have others than the first
             if not self.is_shared(f"{path}/file"):
                 raise ConfigurationError(f"a host that runs calls in place does not share {path}")
-        self._install_hook()
-        self._is_fork = is_fork
-        try:
-            yield
-        finally:
-            self._is_fork = None
 
     @functools.cache  # noqa: B019 -- a process has one instance
     def _find_mount(self, directory: str) -> str:
@@ -94,10 +83,22 @@ class InPlace:
         SourceFileLoader.get_data = get_sent_data  # type: ignore[method-assign, assignment]
         SourceFileLoader.path_stats = stat_unless_sent  # type: ignore[method-assign, assignment]
 
+
+class ImportGuard:
+    """The protection of the program's files from repeated imports, in a process that is not supervised."""
+
+    def __init__(self, files: InPlace) -> None:
+        self.is_active = False
+        self._files: Final = files
+
+    def activate(self) -> None:
+        self._install_hook()
+        self.is_active = True
+
     @functools.cache  # noqa: B019 -- a process has one instance
     def _install_hook(self) -> None:
         def audit(event: str, args: tuple[Any, ...]) -> None:  # a bound method would cost three times as much
-            if self._is_fork is not None and (event in FILE_EVENTS or event in COMMAND_EVENTS) and self._is_fork():
+            if self.is_active and (event in FILE_EVENTS or event in COMMAND_EVENTS):
                 self._check(event, args)
 
         sys.addaudithook(audit)
@@ -105,20 +106,20 @@ class InPlace:
     def _check(self, event: str, args: tuple[Any, ...]) -> None:
         if event in COMMAND_EVENTS:
             caller = find_caller()
-            if caller is not None and caller.f_code.co_filename in self._copies:
-                _refuse("run a command")
+            if caller is not None and caller.f_code.co_filename in self._files.layout.list_code_files():
+                refuse_import("run a command")
             return
         for operation, file in decode_event(event, args):
             if operation in _DESTRUCTIVE:
                 self._protect(os.path.abspath(file))
 
     def _protect(self, path: str) -> None:
-        is_cache = "/__pycache__/" in path or "/." in path.removeprefix(self.layout.directory)
-        if not is_cache and self.is_shared(path) and not path.startswith("/dev/") and os.path.lexists(path):
-            _refuse(f"replace {os.path.relpath(path)}")
+        is_cache = "/__pycache__/" in path or "/." in path.removeprefix(self._files.layout.directory)
+        if not is_cache and self._files.is_shared(path) and not path.startswith("/dev/") and os.path.lexists(path):
+            refuse_import(f"replace {os.path.relpath(path)}")
 
 
-def _refuse(action: str) -> None:
+def refuse_import(action: str) -> None:
     raise ConfigurationError(
         f"importing the program's modules again would {action}",
         hint="Move that statement into a function, and call it from the script.",

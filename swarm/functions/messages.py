@@ -101,5 +101,5 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     environment: EnvironmentReport | None = None
     #: The archive of the changes to the shared files, if there are any.
     changes_path: bytes | None = None
-    #: The process should be replaced, because it has collected too many files, or has missed a variable.
+    #: The process should be replaced, because it has too many files, has missed a variable, or has been stopped.
     is_crowded: bool = False

@@ -1,6 +1,7 @@
-"""The observation of what sent code looks for on a worker, and what it leaves there.
+"""The observer of ``swarm.Pool``'s calls, and of a drop-in's where the kernel cannot supervise them.
 
-Python's own functions are wrapped, so C libraries are not seen. Of subprocesses, only missing programs are.
+Python's own functions are wrapped, so C libraries are not seen. Of subprocesses, only missing programs are. More rules
+would not change that, so add none: extend ``swarm.functions.supervisor`` instead.
 """
 
 from __future__ import annotations
@@ -20,27 +21,22 @@ import stat
 import subprocess
 import sys
 import tempfile
-from collections.abc import Collection, Iterable, Iterator
-from importlib.machinery import ExtensionFileLoader
+from collections.abc import Collection, Iterator
 from pathlib import Path
-from types import CodeType, FrameType
+from types import FrameType
 from typing import Any, Final
 
 from swarm.content.environment import (
     HOME,
-    MAX_NAME_CHARS,
-    MAX_OBSERVATIONS,
-    MAX_OBSERVED_BYTES,
-    OWN_PYTHON,
     TEMPORARY,
-    EnvironmentReport,
     Kind,
-    stamp_variable,
 )
 from swarm.content.layout import find_root
 from swarm.functions.file_events import find_database
-from swarm.functions.in_place import InPlace
+from swarm.functions.in_place import ImportGuard, InPlace
 from swarm.functions.network import NetworkObserver, is_isolated
+from swarm.functions.programs import ProgramSearches, list_missing_imports
+from swarm.functions.reporter import MAX_PER_DIRECTORY, Reporter, encode_observation, find_inquirer
 from swarm.functions.view import View
 from swarm.functions.wrappers import (
     SHELL_WORD,
@@ -50,8 +46,6 @@ from swarm.functions.wrappers import (
     get_package,
     iter_frames,
     probes_programs,
-    replace_everywhere,
-    watch_failures,
     watch_method,
 )
 
@@ -61,91 +55,52 @@ __all__: list[str] = []
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
 _SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 -- each sandbox has its own
-_IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
-#: Beyond this, the missing files of a directory are reported as one pattern.
-_MAX_PER_DIRECTORY: Final = 5
 #: The number of a command's arguments, and of the words in each, that may name files.
 _MAX_WORDS: Final = 30
 #: The number of removed temporary files that a report names.
 _MAX_REMOVED: Final = 100
 #: The number of the paths in libraries' caches that a report names.
 _MAX_CACHE_PATHS: Final = 10
-#: The limit on what a process remembers.
-_MAX_SEEN: Final = 10_000
-#: A later call may lack the same, or use a default that was cached. The program's own imports are repeated too.
-_REPEATED_KINDS: Final = frozenset(
-    {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
-    | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING, Kind.SYSTEM_PROGRAM}
-)
 #: Code that has one of these names may use the mode or the times of a directory whose status it gets.
 _DIRECTORY_FIELDS: Final = frozenset(
     {"S_IMODE", "filemode", "getctime", "getmtime", "st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns"}
 )
-_ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
-_EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
-
-#: The variables that the caller has withheld, and whether every lookup of each matters. For one that no release has
-#: sent, only a call's own does: libraries look for optional tokens, and modules read them on import for other uses.
-WITHHELD_VARIABLES: Final[dict[str, bool]] = {}
 
 
-class Observer:
-    """The observer of this process. It is also the last entry of ``sys.meta_path``.
-
-    Args:
-        code: The directory with the program's own modules.
-        view: The process's files, if they have the caller's layout.
-        in_place: The same, if they are the caller's own.
-    """
+class Observer(Reporter):
+    """The observer that wraps Python's functions."""
 
     def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
-        from swarm.functions.programs import (  # every pool imports this module, even without workers
-            ProgramSearches,
-            list_missing_imports,
-        )
-
-        #: The withheld variables that this process has looked for.
-        self._missed: Final[set[str]] = set()
-        self._copiers: Final[set[str]] = set()
-        self._view: Final = view
-        self._in_place: Final = in_place
-        files = view or in_place
-        self._own_files: Final = frozenset(() if files is None else files.layout.list_code_files())
-        self._code: Final = f"{code}/"
-        self._bundle: Final = f"{code.parent}/"
-        self._home: Final = os.path.expanduser("~")
-        #: A directory that only this process uses.
-        private = f"{code.parent}/home" if in_place or (view and view.prefix) else self._home
-        self._scratch: Final = os.path.dirname(os.environ["TMPDIR"] if view else private)
-        self._seen: Final[set[tuple[Kind, str]]] = set()
-        self._new: list[tuple[Kind, str]] = []
-        #: The observations that every report repeats, oldest first, in their reported form.
-        self._repeated: Final[dict[tuple[Kind, str], tuple[str, str]]] = {}
+        super().__init__(code, view, in_place)
+        self._guard: Final = None if in_place is None else ImportGuard(in_place)
         self._network: Final = NetworkObserver()
-        self._list_missing_imports: Final = list_missing_imports
-        self._programs: Final = ProgramSearches(f"{_SHARED_MEMORY if view and not view.prefix else private}/.programs")
-        self._modules: Final[collections.deque[tuple[Kind, str]]] = collections.deque(maxlen=MAX_OBSERVATIONS // 5)
-        self._counts: Final[collections.Counter[str]] = collections.Counter()
-        self._written: set[str] = set()
+        private = _SHARED_MEMORY if view and not view.prefix else self._private
+        self._programs: Final = ProgramSearches(f"{private}/.programs")
         #: The last paths that ``tempfile`` has created since the previous report.
         self._temporary: Final[collections.deque[str]] = collections.deque(maxlen=_MAX_REMOVED)
         #: The last paths that libraries have missed in their caches since the previous successful call.
         self._cache_paths: Final[collections.deque[str]] = collections.deque(maxlen=_MAX_CACHE_PATHS)
-        #: The instruction that last went through all variables. If it copies them, it has not asked for any.
-        self._iteration: tuple[CodeType, int] | None = None
-        #: The program names temporary files itself, so its other processes may expect to find them.
-        self._names_temporary_files = False
-        #: The paths in the scratch space that need no further report.
-        self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
-        self._list_directory: Final = os.listdir
-
-    @property
-    def lacks_variable(self) -> bool:
-        """True if this process has looked for a withheld variable. It may have cached a default instead."""
-        return not all(name in os.environ for name in list(self._missed))
 
     def install(self) -> None:
-        sys.meta_path.append(self)
+        if self._view is not None:
+            self._view.install_hooks()
+        super().install()
+        if "lstat" in vars(globber := getattr(glob, "_StringGlobber", object)):  # Python 3.13 keeps the original there
+            globber.lstat = staticmethod(os.lstat)  # type: ignore[union-attr]
+
+    @contextlib.contextmanager
+    def watch_imports(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            if self._guard is not None:
+                self._guard.is_active = False
+
+    def guard_imports(self) -> None:
+        if self._guard is not None:
+            self._guard.activate()
+
+    def _watch_functions(self) -> list[Wrapper]:
         self._programs.install()
         plain = (os.open, os.chdir, os.remove, os.rename, os.replace, os.rmdir, os.unlink)
         wrappers = [Wrapper(one, self._note_error) for one in plain]
@@ -162,35 +117,18 @@ class Observer:
             Wrapper(glob.iglob, self._note_error, self._note_glob),
             Wrapper(pkgutil.iter_modules, self._note_error, self._note_module_listing),
             Wrapper(shutil.which, self._note_error, self._note_which),
-            Wrapper(tempfile.gettempdir, self._note_error, self._note_temporary),
         ]
         if is_isolated():
             wrappers += self._network.install()
         if self._view is not None or self._in_place is not None:
-            wrappers += self._install_for_drop_ins()
-        replace_everywhere(wrappers)
-        if "lstat" in vars(globber := getattr(glob, "_StringGlobber", object)):  # Python 3.13 keeps the original there
-            globber.lstat = staticmethod(os.lstat)  # type: ignore[union-attr]
+            wrappers += self._wrap_for_drop_ins()
         watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
         watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
         watch_method(subprocess.Popen, "__init__", self._note_command)
-        watch_method(type(os.environ), "__getitem__", self._note_variable)
-        watch_method(type(os.environ), "__iter__", self._note_all_variables)
+        return wrappers
 
-    def _install_for_drop_ins(self) -> list[Wrapper]:
-        """Watch for what only matters if calls must behave as on the caller, and return the further wrappers."""
-        import grp
-        import multiprocessing.util
-        import pwd
-
-        watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
-        if self._view is not None:
-            watch_failures(ExtensionFileLoader, "create_module", lambda _, spec: self._add(Kind.EXTENSION, spec.name))
-        lookups = (pwd.getpwnam, pwd.getpwuid, grp.getgrgid, grp.getgrnam)
-        wrappers: list[Wrapper] = [Announcer(one, self._note_account) for one in lookups]
-        extended = (os.getxattr, os.listxattr, os.removexattr, os.setxattr)
-        wrappers += [Announcer(one, self._note_attributes) for one in extended]
-        wrappers += [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]
+    def _wrap_for_drop_ins(self) -> list[Wrapper]:
+        wrappers: list[Wrapper] = [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]
         wrappers.append(Announcer(os.fsencode, self._note_encoded))
         creators = (tempfile.mkdtemp, tempfile._mkstemp_inner)  # type: ignore[attr-defined]
         wrappers += [Wrapper(one, self._note_error, self._note_created) for one in creators]
@@ -198,56 +136,15 @@ class Observer:
             wrappers.append(Announcer(importlib.import_module("_sqlite3").connect, self._note_database))
         return wrappers
 
-    def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
-        """Return what has happened since the last successful call. The caller never sees an attempt that is retried.
-
-        Args:
-            has_failed: The call has failed, perhaps for a module that a library looked for during an earlier one.
-            returned: The files that the call returns.
-        """
-        self._known.update(map(os.fsdecode, returned))
-        for path in self._find_written():
-            self._add(Kind.WRITTEN, self._shorten(path))
+    def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
         for name in self._network.list_failures():
             self._add(Kind.NETWORK, name)
         for name in self._programs.list_missed():
             self._add(Kind.PROGRAM, name)
-        read_files, uses = ((), None) if has_failed or self._view is None else self._view.recorder.take_report()
-        observations = self._list_withheld_reads()
-        optional = self._take_removed() + self._take_cache_paths(has_failed=has_failed)
-        candidates = self._new
-        if has_failed:
-            candidates = [*reversed(self._modules), *candidates]
-        elif not any((candidates, read_files, uses, observations, optional, self._repeated)):
-            return _EMPTY_REPORT
-        else:
-            self._new = []
-        new = {one: _encode_observation(*one) for one in candidates if not _is_provided(*one)}
-        is_partial = _fill_report(observations, new.values())
-        if self._view is not None:
-            self._repeat(observations, new)
-        observations = _add_if_room(observations, optional)
-        return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial, read_files, uses=uses)
+        return self._take_removed() + self._take_cache_paths(has_failed=has_failed)
 
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> None:
-        if name.partition(".")[0] not in sys.stdlib_module_names:
-            self._add_package(Kind.MODULE, name)
-            if self._view is not None and self._is_own(_find_importer()):
-                self._remember(Kind.MODULE, name)
-
-    def find_distributions(self, context: Any) -> tuple[()]:
-        """Note a search of ``importlib.metadata``. One for a name gets here only if it has found nothing."""
-        if context.name:
-            self._add_package(Kind.METADATA, context.name)
-        for frame in iter_frames():
-            if frame.f_code.co_name == "entry_points" and (group := frame.f_locals.get("params", {}).get("group")):
-                self._add_package(Kind.PLUGINS, group)
-        return ()
-
-    def _list_withheld_reads(self) -> list[tuple[str, str]]:
-        """Return the observations that may void a result. They are in every report, and no limit drops them."""
-        observations = [_encode_observation(Kind.WITHHELD, name) for name in sorted(self._missed)]
-        return observations + [_encode_observation(Kind.ALL_VARIABLES, name) for name in sorted(self._copiers)]
+    def _doubt(self, kind: Kind, name: str) -> None:
+        """Do nothing, because this observer cannot stop a call."""
 
     def _take_removed(self) -> list[tuple[str, str]]:
         paths = [self._temporary.popleft() for _ in range(len(self._temporary))]
@@ -255,7 +152,7 @@ class Observer:
         with contextlib.suppress(OSError):
             left = "/".join(self._list_directory(tempfile.tempdir)) if paths else ""  # a name may have been extended
             names = (name for directory, name in map(os.path.split, paths) if directory == tempfile.tempdir)
-            return [_encode_observation(Kind.REMOVED, name) for name in names if name not in left]
+            return [encode_observation(Kind.REMOVED, name) for name in names if name not in left]
         return []
 
     def _take_cache_paths(self, *, has_failed: bool) -> list[tuple[str, str]]:
@@ -263,67 +160,13 @@ class Observer:
         paths = [path for path in list(self._cache_paths) if not posix.access(path, os.F_OK)]
         if not has_failed:
             self._cache_paths.clear()
-        return [_encode_observation(Kind.CACHE, self._shorten(path)) for path in paths]
-
-    def _repeat(self, observations: list[tuple[str, str]], new: Collection[tuple[Kind, str]]) -> None:
-        """Add the earlier observations that still hold to a report, latest first, and remember its new ones."""
-        size_bytes = len(ascii(observations))
-        for (kind, name), encoded in reversed(list(self._repeated.items())):
-            if (kind, name) in new or _is_provided(kind, name) or _encode_observation(kind, name) != encoded:
-                continue
-            size_bytes += _measure_observation(encoded)
-            if size_bytes > MAX_OBSERVED_BYTES or len(observations) >= MAX_OBSERVATIONS:
-                break
-            observations.append(encoded)
-        for kind, name in new:
-            if kind in _REPEATED_KINDS:
-                self._remember(kind, name)
-
-    def _remember(self, kind: Kind, name: str) -> None:
-        self._repeated[kind, name] = _encode_observation(kind, name)
-        if len(self._repeated) > MAX_OBSERVATIONS:
-            del self._repeated[next(iter(self._repeated))]
-
-    def _add_package(self, kind: Kind, name: str) -> None:
-        self._add(kind, name)
-        if (kind, name) not in self._modules:
-            self._modules.append((kind, name))
-
-    def _add(self, kind: Kind, name: str) -> None:
-        if (kind, name) in self._seen or len(self._new) > MAX_OBSERVATIONS:
-            return
-        if len(self._seen) == _MAX_SEEN:
-            self._seen.clear()
-            self._counts.clear()
-        self._seen.add((kind, name))
-        self._new.append((kind, name))
-
-    def _is_own(self, frame: FrameType | None) -> bool:
-        if frame is None:
-            return False
-        file = frame.f_code.co_filename
-        return file.startswith(self._code) or file in self._own_files or get_package(frame) == "__main__"
+        return [encode_observation(Kind.CACHE, self._shorten(path)) for path in paths]
 
     def _needs_program(self, frame: FrameType | None) -> bool:
         """Return whether some code's search for a program counts. Libraries probe for optional ones on import."""
         if frame is None or self._is_own(frame):
             return frame is not None
         return not probes_programs(frame)
-
-    def _is_shared(self, path: str) -> bool:
-        """Return whether the caller has shared a path. It has then named the files that stay behind."""
-        if self._in_place is not None:
-            return self._in_place.is_shared(path)
-        return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
-
-    def _shorten(self, path: str) -> str:
-        """Return the form of an absolute path in a report."""
-        for directory, name in ((tempfile.tempdir or os.environ.get("TMPDIR"), TEMPORARY), (self._home, HOME)):
-            if directory and f"{path}/".startswith(f"{directory}/"):
-                return name + path.removeprefix(directory)
-        if self._view is not None:
-            path = path.removeprefix(self._view.prefix)
-        return os.path.relpath(path, self._code) if f"{path}/".startswith(self._bundle) else path
 
     def _name_path(self, path: Any, *, is_missing: bool = False) -> str | None:
         """Return the name under which a search for a path is reported, or None if it is a library's own business."""
@@ -366,7 +209,7 @@ class Observer:
             self._note_error(error)
 
     def _note_read_only(self, error: OSError, *_args: Any, **_kwargs: Any) -> None:
-        if error.errno != errno.EROFS or self._counts[Kind.READ_ONLY] >= _MAX_PER_DIRECTORY:
+        if error.errno != errno.EROFS or self._counts[Kind.READ_ONLY] >= MAX_PER_DIRECTORY:
             return
         name = self._name_path(error.filename)
         if name is not None and "__pycache__" not in name:  # Numba tries that before its own cache
@@ -385,7 +228,7 @@ class Observer:
             return
         pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
         self._counts[pattern] += 1
-        if self._counts[pattern] > _MAX_PER_DIRECTORY and "/" in name:
+        if self._counts[pattern] > MAX_PER_DIRECTORY and "/" in name:
             self._add(Kind.PATTERN, pattern)
         else:
             self._add(Kind.PATH, name)
@@ -413,7 +256,7 @@ class Observer:
             os.path.exists(path)
 
     def _note_open(self, _file: object, file: Any = None, mode: str = "r", *_args: Any, **_kwargs: Any) -> None:
-        if "r" in mode or isinstance(file, int) or len(self._written) >= _MAX_PER_DIRECTORY:
+        if "r" in mode or isinstance(file, int) or len(self._written) >= MAX_PER_DIRECTORY:
             return
         path = file if isinstance(file, str) else os.fsdecode(file)
         if not self._is_in_call() or self._is_shared(path):
@@ -433,9 +276,6 @@ class Observer:
         if isinstance(path, Collection):  # an iterator must not be consumed
             for directory, pattern in itertools.product(path, ("*.py", "*/__init__.py")):
                 self._note_glob(None, pattern, root_dir=directory)
-
-    def _note_temporary(self, _directory: str) -> None:
-        self._names_temporary_files |= self._is_own(find_caller())
 
     def _note_created(self, created: Any, *_args: Any, **_kwargs: Any) -> None:
         self._temporary.append(os.fsdecode(created[1] if isinstance(created, tuple) else created))
@@ -489,7 +329,7 @@ class Observer:
             return
         for name in self._programs.list_system_programs(command):
             self._add(Kind.SYSTEM_PROGRAM, name)
-        for name in self._list_missing_imports(command, directory):
+        for name in list_missing_imports(command, directory):
             self._add(Kind.MODULE, name)
             self._remember(Kind.MODULE, name)
 
@@ -515,162 +355,13 @@ class Observer:
         if is_library and self._is_in_call() and not self._is_shared(os.fsdecode(filename)):
             os.path.exists(filename)
 
-    def _note_account(self, _key: object) -> None:
-        """Note a lookup in the user or group database, which a sandbox lacks. ``tarfile`` does well without it."""
-        frame = next(iter_frames())
-        if (
-            self._in_place is None
-            and self._is_in_call()
-            and get_package(frame) != "tarfile"
-            and self._is_own(find_caller())
-        ):
-            self._add(Kind.ACCOUNT, f"in {frame.f_code.co_name}()")
-
     def _note_status(self, status: os.stat_result, path: Any, **_kwargs: Any) -> None:
-        if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(_find_inquirer().f_code.co_names):
+        if stat.S_ISDIR(status.st_mode) and not _DIRECTORY_FIELDS.isdisjoint(find_inquirer().f_code.co_names):
             self._note_directory(path)
 
     def _note_directory(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
-        if self._view is not None and self._is_own(_find_inquirer()) and self._view.has_directory(path):
+        if self._view is not None and self._is_own(find_inquirer()) and self._view.has_directory(path):
             self._note_attributes(path)
-
-    def _note_attributes(self, path: Any, *_args: Any, **_kwargs: Any) -> None:
-        """Note a use of what does not travel with a shared path. A copy by ``shutil`` does well without it."""
-        name = os.path.abspath(os.fsdecode(path))
-        if self._in_place is None and self._is_in_call() and self._is_own(_find_inquirer()) and self._is_shared(name):
-            self._add(Kind.ATTRIBUTES, self._shorten(name))
-
-    def _note_finalizer(
-        self, _self: object, _obj: object, callback: Any, *args: Any, exitpriority: int | None = None, **_kwargs: Any
-    ) -> None:
-        """Note a function that a standard pool's process would call when it exits."""
-        is_for_exit = exitpriority is not None or args[2:] not in ((), (None,))
-        if is_for_exit and self._is_in_call() and self._is_own(find_caller()):
-            self._add(Kind.FINALIZER, f"{getattr(callback, '__name__', type(callback).__name__)}()")
-
-    def _note_variable(self, variables: Any, key: str) -> None:
-        name = os.fsdecode(key)
-        is_withheld = name in WITHHELD_VARIABLES and os.fsencode(name) not in variables._data
-        if is_withheld and (WITHHELD_VARIABLES[name] or (self._is_in_call() and self._is_own(find_caller()))):
-            self._missed.add(name)
-        frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
-        if frame is not None and self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration:
-            self._add(Kind.VARIABLE, name)
-
-    def _note_all_variables(self, _variables: object) -> None:
-        """Note the names and prefixes that some code may select from all variables. A copy cannot be observed."""
-        frame = find_caller()
-        if frame is not None and self._is_own(frame):
-            self._iteration = (frame.f_code, frame.f_lasti)
-            for name in _list_capitalized(frame.f_code):
-                self._add(Kind.VARIABLE, name)
-        if frame is not None and get_package(frame) != "swarm":
-            self._note_copier(get_package(frame))
-
-    def _note_copier(self, package: str) -> None:
-        if WITHHELD_VARIABLES and (self._is_in_call() or any(WITHHELD_VARIABLES.values())):
-            self._copiers.add(package)
-
-    def _is_in_call(self) -> bool:
-        return self._view is None or not self._view.is_importing
-
-    def _find_written(self) -> list[str]:
-        """Return a few of the files that were meant to stay. Libraries keep their caches in hidden ones."""
-        if self._in_place is not None:
-            paths = []
-        elif self._view is None:
-            paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
-        else:
-            paths = self._view.report_unshared()
-        if self._written:
-            paths += filter(os.path.isfile, self._written - self._known)
-            self._written = set()
-        if paths and self._in_place is None:
-            paths = [path for path in paths if not self._shorten(path).startswith(TEMPORARY)]
-        if self._names_temporary_files and tempfile.tempdir and self._in_place is None:
-            paths += self._find_new(tempfile.tempdir, (".", tempfile.gettempprefix()))
-        return sorted(paths)
-
-    def _find_new(self, directory: str, ignored_prefix: str | tuple[str, ...]) -> list[str]:
-        """Return one file from each of a directory's first new entries."""
-        if self._counts.get(directory, 0) >= _MAX_PER_DIRECTORY:
-            return []
-        try:
-            names = self._list_directory(directory)
-        except OSError:
-            return []
-        tops = {f"{directory}/{name}" for name in names if not name.startswith(ignored_prefix)}
-        if tops <= self._known:
-            return []
-        paths = []
-        for top in sorted(tops - self._known)[:_MAX_PER_DIRECTORY]:
-            if path := next((file for file in _walk(top) if file not in self._known), None):
-                self._counts[directory] += 1
-                self._known.add(path)
-                paths.append(path)
-        return paths
-
-
-def _fill_report(observations: list[tuple[str, str]], new: Iterable[tuple[str, str]]) -> bool:
-    """Add observations to a report, and return whether it has reached a limit."""
-    size_bytes = len(ascii(observations))
-    for observation in new:
-        observations.append(observation)
-        size_bytes += _measure_observation(observation)
-        if size_bytes > MAX_OBSERVED_BYTES or len(observations) == MAX_OBSERVATIONS:
-            return True
-    return False
-
-
-def _add_if_room(observations: list[tuple[str, str]], optional: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    extended = list(observations)
-    return observations if not optional or _fill_report(extended, optional) else extended
-
-
-def _measure_observation(observation: tuple[str, str]) -> int:
-    kind, text = observation
-    return len(ascii(text)) + len(kind) + len('["",],')
-
-
-def _is_provided(kind: Kind, name: str) -> bool:
-    """Return whether a later finder has provided a module, or a compiled one has loaded on a later attempt."""
-    if kind is Kind.EXTENSION:
-        return isinstance(getattr(sys.modules.get(name), "__loader__", None), ExtensionFileLoader)
-    return kind is Kind.MODULE and sys.modules.get(name) is not None
-
-
-def _find_inquirer() -> FrameType:
-    """Return the frame that has asked for a path's attributes, also through ``pathlib`` or ``os.path``."""
-    for frame in iter_frames():
-        if frame.f_code.co_name not in _ACCESSORS or get_package(frame) not in ("genericpath", "pathlib"):
-            return frame
-    return sys._getframe()
-
-
-def _find_importer() -> FrameType | None:
-    return next((frame for frame in iter_frames() if get_package(frame) not in _IMPORT_SYSTEM), None)
-
-
-def _encode_observation(kind: Kind, name: str) -> tuple[str, str]:
-    text = name
-    if kind in (Kind.VARIABLE, Kind.WITHHELD) and not name.endswith("*"):
-        text = stamp_variable(name, os.environ.get(name))
-    return kind, text[:MAX_NAME_CHARS].encode(errors="replace").decode()
-
-
-def _list_capitalized(code: CodeType) -> Iterator[str]:
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _list_capitalized(constant)
-        elif isinstance(constant, str) and re.fullmatch(r"[A-Z][A-Z0-9_]{2,}", constant):
-            yield f"{constant}*" if "startswith" in code.co_names or constant.endswith("_") else constant
-
-
-def _walk(top: str) -> Iterator[str]:
-    if os.path.isfile(top):
-        yield top
-    for directory, _, names in os.walk(top):
-        yield from (f"{directory}/{name}" for name in sorted(names))
 
 
 def _is_in_conda_environment(path: str) -> bool:

@@ -28,7 +28,7 @@ __all__: list[str] = []
 
 _WORD: Final = re.compile(r"[\w./][\w./+-]*")
 _COMMENT: Final = re.compile(r"^[ \t]*#(?!!).*", re.MULTILINE)
-_PYTHON: Final = re.compile(r"python[\d.]*")
+PYTHON: Final = re.compile(r"python[\d.]*")
 _IMPORT: Final = re.compile(r"(?:(?:^|;|-c)\s*(?:import|from(?= +[\w.]+ import))| -m) +([A-Za-z_]\w*)", re.MULTILINE)
 #: Searches up to the access time of this link need no name.
 _EXPLAINED: Final = "?"
@@ -163,16 +163,16 @@ def list_missing_imports(command: str, directory: str) -> Iterator[str]:
     words = _list_words(command)
     files = [os.path.join(directory, word) for word in words if word.endswith(".py")]
     sources = [(directory, command)]
-    if not any(_PYTHON.fullmatch(os.path.basename(word)) for word in words):
+    if not any(PYTHON.fullmatch(os.path.basename(word)) for word in words):
         sources.clear()
         files = [file for file in files if posix.access(file, os.X_OK)]
-    sources += [(os.path.dirname(file), _read_script(file)) for file in files]
+    sources += [(os.path.dirname(file), read_script(file)) for file in files]
     seen = {*sys.stdlib_module_names, *sys.modules}
     for parent, source in sources:
         for name in sorted(set(_IMPORT.findall(source)) - seen):
             seen.add(name)
             if posix.access(file := os.path.join(parent, f"{name}.py"), os.F_OK):
-                sources.append((parent, _read_script(file)))
+                sources.append((parent, read_script(file)))
             elif PathFinder.find_spec(name, [parent or ".", *sys.path]) is None:
                 yield name
 
@@ -207,7 +207,7 @@ def _read_scripts(words: Iterable[str], directory: str) -> Iterator[str]:
     pending = list(words)
     seen = set(pending)
     while pending and len(seen) < _MAX_WORDS:
-        for word in _list_words(_COMMENT.sub("", _read_script(os.path.join(directory, pending.pop())))):
+        for word in _list_words(read_script(os.path.join(directory, pending.pop()))):
             if word not in seen:
                 seen.add(word)
                 pending.append(word)
@@ -219,12 +219,12 @@ def _read_installed_script(name: str, directories: tuple[str, ...]) -> list[str]
     """Return the words of the script that a search for a name finds. Many of conda's programs are scripts."""
     for directory in () if "/" in name else directories:
         if posix.access(file := os.path.join(directory, name), os.X_OK):
-            return _list_words(_COMMENT.sub("", _read_script(file)))
+            return _list_words(read_script(file))
     return []
 
 
-def _read_script(path: str) -> str:
-    """Return the start of a script, or nothing. Other files stay closed, because that would count as reading them."""
+def read_script(path: str) -> str:
+    """Return the start of a script without comments. Other files stay closed, or they would count as read."""
     suffix = os.path.splitext(path)[1].lower()
     if suffix and suffix not in SCRIPT_SUFFIXES:
         return ""
@@ -233,5 +233,5 @@ def _read_script(path: str) -> str:
         if stat.S_ISREG(mode) and (suffix or mode & stat.S_IXUSR):
             with open(path, "rb") as file:
                 text = file.read(_MAX_TEXT_CHARS).decode(errors="replace")
-            return text if suffix or text.startswith("#!") else ""
+            return _COMMENT.sub("", text) if suffix or text.startswith("#!") else ""
     return ""

@@ -1,7 +1,7 @@
 """The record of the shared files that each call in a sandbox uses.
 
-An audit hook sees what Python opens, and inotify sees what anything else opens. A process that may have missed
-something reports no uses, so its calls depend on all shared files.
+The supervisor provides them. Without it, an audit hook sees what Python opens, and inotify sees what anything else
+opens. A process that may have missed something reports no uses, so its calls depend on all shared files.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import itertools
 import os
 import sys
 import zlib
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from threading import RLock, get_ident
 from typing import Any, Final
 
@@ -48,13 +48,15 @@ _FindOriginal = Callable[[str], Stored | None]
 
 
 class Access(enum.Flag):
-    """The ways in which Python has opened a file during a call."""
+    """The ways in which a call has opened a file. Without the supervisor, only Python's are known."""
 
     UNKNOWN = 0
     READ = enum.auto()
     WRITE = enum.auto()
     APPEND = enum.auto()
     DATABASE = enum.auto()
+    #: A command has tested it, perhaps in order to claim some work.
+    TEST = enum.auto()
 
 
 _ACCESSES: Final = {
@@ -74,7 +76,7 @@ class SandboxRecorder(FileRecorder):
 
     Args:
         layout: The paths, as this process has them.
-        prefix: See ``View``. With one, a C library could reach the host's own files, so the record is never complete.
+        prefix: See ``View``.
     """
 
     max_arguments = 100  # inotify sees the files of the others, unless those are missing
@@ -83,7 +85,8 @@ class SandboxRecorder(FileRecorder):
         super().__init__()
         self._layout: Final = layout
         self._prefix: Final = prefix
-        self._is_complete = bool(layout.shared) and not prefix
+        self._is_complete = bool(layout.shared)
+        self._needs_watcher = False
         self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
         self._watcher: OpenWatcher | None = None
         self._watcher_lock: Final = RLock()
@@ -111,6 +114,10 @@ class SandboxRecorder(FileRecorder):
         self._checksums: Final[dict[int, None]] = {}
 
     def install(self) -> None:
+        """Observe this process without the supervisor."""
+        self._needs_watcher = True
+        if self._prefix:  # a C library could reach the host's own files
+            self.give_up()
         read = self._unresolved[Access.READ]
         connected = self._unresolved[Access.DATABASE]
 
@@ -136,13 +143,13 @@ class SandboxRecorder(FileRecorder):
 
     def begin_task(self) -> None:
         """Start a report. The first also starts the watches, which a keeper must not share with its forks."""
-        if self._is_complete and self._watcher is None:
-            os.register_at_fork(before=self._give_up)  # what a fork tests is lost with it
+        if self._is_complete and self._needs_watcher and self._watcher is None:
+            os.register_at_fork(before=self.give_up)  # what a fork tests is lost with it
             with self.pause(), self._survive_errors():
                 self._watcher = OpenWatcher(self._layout.shared, self._max_watches)
         for use, paths in self._lasting.items():
             self._lasting[use] = self._summarize(paths)
-        self._common = _build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
+        self._common = self._build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
         self._common += tuple(self._command_keys)
         self._calls = []
         self._room = MAX_KEYS - len(self._common)
@@ -178,6 +185,24 @@ class SandboxRecorder(FileRecorder):
             self._unresolved[Access.READ].clear()  # inotify has seen those of other threads
             self._paused = None
 
+    def note_supervised(
+        self, operations: Sequence[tuple[Operation, str]], programs: Collection[str], timed: Iterable[str]
+    ) -> None:
+        super().note_supervised(operations, programs, timed)
+        self._listings.clear()
+        if programs:  # they may have used the times of their files
+            self.commands |= Commands.ANY
+        # Libraries examine or remove an old file before they create it anew. That does not update it.
+        examined = set()
+        for operation, path in operations:
+            directory, _, name = path.rpartition("/")
+            if operation is Operation.TEST and programs:
+                self._add_access(Access.TEST, directory, [name])
+            elif operation in (Operation.WRITE, Operation.REMOVE):
+                examined.add(path)
+            elif operation is Operation.REPLACE and path in examined:
+                self._accesses[Access.READ][directory].discard(name)
+
     def get_access(self, path: str) -> Access:
         directory, _, name = path.rpartition("/")
         found = Access.UNKNOWN
@@ -187,7 +212,7 @@ class SandboxRecorder(FileRecorder):
         return found
 
     def list_written(self) -> set[str]:
-        """Return the files that Python has opened for writing during this call, apart from databases."""
+        """Return the files that this call has opened for writing, apart from databases."""
         paths: set[str] = set()
         for directory, names in list(self._accesses[Access.WRITE].items()):
             paths.update(f"{directory}/{name}" for name in names.difference(self._databases.get(directory, ())))
@@ -225,8 +250,8 @@ class SandboxRecorder(FileRecorder):
         # A C library may have tested a path among the arguments.
         named = filter(None, map(self._find_path, filter(PATH.search, arguments.texts)))
         own.update((Use.READ, path) for path in named if path not in touched)
-        keys = _build_keys(own | counting)
-        if Commands.ANY in commands and counting.isdisjoint((Use.READ, path) for path in opened):
+        keys = self._build_keys(own | counting)
+        if Commands.ANY in commands and self._may_lack_input(counting, opened):
             keys += (NO_INPUT_KEY,)
         call = CallUses(keys, self._keep(lasting) + self._keep_commands(commands, opened))
         self._room -= 1 + len(call.own) + len(call.lasting)
@@ -289,12 +314,16 @@ class SandboxRecorder(FileRecorder):
         self._opened.clear()
         return outputs
 
+    def _may_lack_input(self, counting: set[tuple[Use, str]], opened: Iterable[str]) -> bool:
+        """Return whether a command may have missed its input. inotify does not show that."""
+        return self._needs_watcher and counting.isdisjoint((Use.READ, path) for path in opened)
+
     def _keep(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
         """Let some uses count for all later calls, and return the keys of those that are new."""
         new = [(use, path) for use, path in items if path not in self._lasting[use]]
         for use, path in new:
             self._lasting[use].add(path)
-        return _build_keys(new)
+        return self._build_keys(new)
 
     def _keep_commands(self, commands: Commands, opened: Iterable[str]) -> tuple[int, ...]:
         """Do the same for a call's commands, given the files that it has opened."""
@@ -306,6 +335,9 @@ class SandboxRecorder(FileRecorder):
         keys -= self._command_keys
         self._command_keys.update(keys)
         return tuple(keys)
+
+    def _build_keys(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
+        return tuple(build_key(use, os.fsencode(path.removeprefix(self._prefix))) for use, path in items)
 
     def _summarize(self, paths: set[str]) -> set[str]:
         """Return at most ``MAX_PATHS`` paths that cover some others, or give up."""
@@ -320,7 +352,7 @@ class SandboxRecorder(FileRecorder):
             else:
                 summary.update(start + name for name in names)
         if count > MAX_PATHS:
-            self._give_up()
+            self.give_up()
             return set()
         return summary
 
@@ -369,10 +401,9 @@ class SandboxRecorder(FileRecorder):
         try:
             yield
         except (AttributeError, ImportError, OSError):  # the first two mean that Python cannot call inotify
-            self._give_up()
+            self.give_up()
 
-    def _give_up(self) -> None:
-        """Report no uses from now on. The process may have cached whatever has been missed."""
+    def give_up(self) -> None:
         self._is_complete = False
         watcher = self._watcher
         self._watcher = None
@@ -391,7 +422,3 @@ def _group_by_directory(paths: Collection[str]) -> dict[str, list[str]]:
         end = path.rfind("/") + 1
         groups[path[:end]].append(path[end:])
     return groups
-
-
-def _build_keys(items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
-    return tuple(build_key(use, os.fsencode(path)) for use, path in items)

@@ -41,9 +41,12 @@ class StrayPaths:
             return  # tracebacks and warnings look for the source at the caller's paths
         for path in _list_paths(event, args):
             if find_root(path, self._shared) and not find_root(path, self._own):
-                error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
-                self.error = self.error or error
-                raise error
+                self.refuse(path)
+
+    def refuse(self, path: str) -> None:
+        error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
+        self.error = self.error or error
+        raise error
 
 
 def _list_paths(event: str, args: tuple[Any, ...]) -> list[str]:

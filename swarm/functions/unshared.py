@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.content.layout import RESERVED_PATHS, Layout, find_root
+from swarm.functions.file_events import UNOBSERVED
 
 __all__: list[str] = []
 
@@ -102,7 +103,7 @@ class UnsharedFiles:
                     pending.append(path)
                 elif path not in known and (entry.is_file(follow_symlinks=False) or entry.is_symlink()):
                     with contextlib.suppress(OSError):  # another thread has deleted it
-                        yield path, entry.stat(follow_symlinks=False)
+                        yield path, posix.lstat(entry.path, dir_fd=UNOBSERVED)
 
     def _is_scratch(self, path: str, named: Collection[str | None]) -> bool:
         if path in named or self._layout.is_cache(path) or self._belongs_to_library(path):

@@ -39,7 +39,7 @@ from swarm.content.file_archive import (
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.formatting.counts import format_list
-from swarm.functions.file_events import decode_flags
+from swarm.functions.file_events import UNOBSERVED, decode_flags
 from swarm.functions.inputs import Arguments
 from swarm.functions.sandbox_recorder import Access, SandboxRecorder
 from swarm.functions.stray_paths import StrayPaths
@@ -95,16 +95,19 @@ class View:
         self._lay_out()
         self._stamps = self._list_upper()
         self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)
-        self._stray: Final = StrayPaths(layout.shared, prefix)
+        self.stray: Final = StrayPaths(layout.shared, prefix)
         self._reported_count = 0
-        if layout.shared:
-            self.recorder.install()
-        if layout.shared and prefix:
-            sys.addaudithook(self._audit)
 
     @property
     def is_crowded(self) -> bool:
         return bool(self._upper) and len(self._stamps) > _MAX_UPPER_ENTRIES
+
+    def install_hooks(self) -> None:
+        """Observe Python's functions, in a process that is not supervised."""
+        if self.layout.shared:
+            self.recorder.install()
+        if self.layout.shared and self.prefix:
+            sys.addaudithook(self._audit)
 
     def update(self, updates: Sequence[bytes | Path]) -> None:
         """Show the snapshot with these updates."""
@@ -158,7 +161,7 @@ class View:
         started_ns = time.time_ns() - _TICK_NS
         self.recorder.begin_call(index)
         self._unshared.begin_call()
-        self._stray.error = None
+        self.stray.error = None
         self.is_program_running = True
         try:
             yield
@@ -170,9 +173,9 @@ class View:
             with self._pause() as paths:
                 paths.update(self._find_touched())
                 self.recorder.end_call(None if index is None else arguments, paths, self._find_original)
-                if self._stray.error is not None:
+                if self.stray.error is not None:
                     self._restore(paths)
-                    raise self._stray.error
+                    raise self.stray.error
                 if paths:
                     self._finish_call(paths, index, started_ns)
 
@@ -222,7 +225,7 @@ class View:
             return changes
         returns_file = any(change.entry.action is Action.FILE and change.entry.size_bytes for change in changes)
         has_unshared = self._unshared.has_outputs(self._identify_moved(changes), returns_file=returns_file)
-        has_unshared |= self._stray.may_hide_output()
+        has_unshared |= self.stray.may_hide_output()
         if self.layout.accepts_unshared:
             return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
         return _withhold_removals(changes) if has_unshared else changes
@@ -257,7 +260,7 @@ class View:
 
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
         if self.is_program_running:
-            self._stray.check(event, args)
+            self.stray.check(event, args)
 
     def _list_upper(self) -> Stamps:
         return _list_stamps(self._upper, self.layout.shared, self._temporary.__eq__)
@@ -450,7 +453,7 @@ def _list_stamps(layer: str, roots: Iterable[str], is_skipped: Callable[[str], b
         if is_skipped(path) or path.endswith("/__pycache__"):
             continue
         try:
-            status = posix.lstat(layer + path or "/")
+            status = posix.lstat(layer + path or "/", dir_fd=UNOBSERVED)
         except (FileNotFoundError, NotADirectoryError):
             continue
         if stat.S_ISDIR(status.st_mode):

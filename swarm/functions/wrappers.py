@@ -33,6 +33,7 @@ _LIBRARY_DIRECTORY: Final = os.path.dirname(os.__file__)
 _OWN_MODULES: Final = (
     *(__name__, "swarm.functions.guest", "swarm.functions.in_place", "swarm.functions.observer"),
     *("swarm.functions.file_recorder", "swarm.functions.sandbox_recorder"),
+    *("swarm.functions.reporter", "swarm.functions.supervised"),
     *("swarm.dropin.guest.hooks", "swarm.dropin.guest.local_recorder"),
 )
 #: What ``inspect`` reads from a built-in function or from one that is written in Python.
@@ -76,7 +77,7 @@ class Wrapper:
         except BaseException as exc:
             if isinstance(exc, OSError) and kwargs.get("dir_fd") is None:
                 _notify(self._on_error, exc, *args, **kwargs)
-            _hide_frame(exc)
+            hide_frame(exc)
             raise
         if self._on_result is not None:
             try:  # noqa: SIM105 -- calling _notify would double the cost for each file
@@ -106,7 +107,7 @@ class Announcer(Wrapper):
         try:
             return self.function(*args, **kwargs)
         except BaseException as exc:
-            _hide_frame(exc)
+            hide_frame(exc)
             raise
 
 
@@ -126,7 +127,7 @@ def watch_method(owner: object, name: str, on_call: Callable[..., None]) -> None
         try:
             return method(*args, **kwargs)
         except BaseException as exc:
-            _hide_frame(exc)
+            hide_frame(exc)
             raise
 
     setattr(owner, name, watched)
@@ -142,7 +143,7 @@ def watch_failures(owner: object, name: str, on_failure: Callable[..., None]) ->
             return method(*args, **kwargs)
         except Exception as exc:
             _notify(on_failure, *args, **kwargs)
-            _hide_frame(exc)
+            hide_frame(exc)
             raise
 
     setattr(owner, name, watched)
@@ -155,7 +156,7 @@ def _notify(callback: Callable[..., None], /, *args: Any, **kwargs: Any) -> None
         pass
 
 
-def _hide_frame(error: BaseException) -> None:
+def hide_frame(error: BaseException) -> None:
     """Remove a wrapper from an exception's traceback."""
     if error.__traceback__ is not None:
         error.__traceback__ = error.__traceback__.tb_next

@@ -194,7 +194,7 @@ pool.apply_async(fail).wait()
 pool.starmap(log, [()] * 8, 1)
 pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
 pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
-pool.map(os.system, ["echo done >>data/equal"] * 2)
+pool.map(os.system, ["test -e data/equal || echo done >data/equal"] * 2)
 """
     done = caller.run(SWARM, "python", "--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
     files = read_files(caller)

@@ -67,7 +67,7 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
         return type(last).__name__
     """
     done, (report,) = observe(caller, body)
-    hosts = ["data.invalid:80", "name.invalid", "192.0.2.1:81", "192.0.2.1:82", "localhost:83", "localhost:84"]
+    hosts = ["data.invalid", "name.invalid", "192.0.2.1:81", "192.0.2.1:82", "localhost:83", "localhost:84"]
     assert list_names(report, Kind.NETWORK) == hosts
     assert done.stdout == "ConnectionRefusedError\n"
     assert "invalid" not in done.stderr
@@ -81,7 +81,6 @@ def test_what_needs_no_network_is_not_reported(caller):
             lambda: socket.getaddrinfo(socket.gethostname(), 80, socket.AF_INET6),
             lambda: socket.getaddrinfo("name.invalid", 80, flags=socket.AI_NUMERICHOST),
             lambda: socket.socket(socket.AF_UNIX).connect("missing"),
-            lambda: socket.socket(type=socket.SOCK_DGRAM).connect(("192.0.2.1", 80)),
         ):
             with contextlib.suppress(OSError):
                 attempt()
@@ -127,7 +126,7 @@ def test_later_reports_repeat_what_the_process_has_lacked(caller):
     """
     done, (first, second, _, last) = observe(caller, body, calls=4)
     assert list_names(first, Kind.WRITTEN)
-    repeated = {Kind.MODULE, Kind.NETWORK, Kind.PATH, Kind.PROGRAM, Kind.VARIABLE}
+    repeated = {Kind.MODULE, Kind.NETWORK, Kind.PATH, Kind.PROGRAM}
     assert {kind for kind, _ in second.observations} == repeated
     assert set(second.observations) < set(first.observations)
     assert [name[-1] for _, name in last.observations[:11]] == [*"y" * 10, "x"]

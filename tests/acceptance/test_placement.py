@@ -415,7 +415,7 @@ def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller):
         source += f"value, host = pool.apply(f{number})\nprint(value == f{number}()[0], host)\n"
     output, messages = run(caller, source, "--read", "tools")
     assert output.splitlines() == [f"True {HERE if is_needed else 'sandbox'}" for is_needed in COMMANDS.values()]
-    assert (messages.count("worker lacks: lab-tool"), messages.count("runs on this machine")) == (2, 3), messages
+    assert (messages.count("worker lacks: lab-tool"), messages.count("runs on this machine")) == (3, 3), messages
 
 
 def test_a_macs_spellings_and_its_link_for_tmp_work(caller):

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from swarm.functions.observer import WITHHELD_VARIABLES
+from swarm.functions.reporter import WITHHELD_VARIABLES
 
 __all__: list[str] = []
 

@@ -46,9 +46,12 @@ class Budget:
     def spend(self, seconds: float) -> None:
         self._left_s -= seconds
         if self._left_s + self.earned_s < 0 and not self.is_spent and self.count_left_s() < 0:
-            self.is_spent = True
-            for callback in self.on_spent:
-                callback()
+            self.exhaust()
+
+    def exhaust(self) -> None:
+        self.is_spent = True
+        while self.on_spent:
+            self.on_spent.pop(0)()
 
     def _earn(self, now: float) -> None:
         if (counted_at := self._counted_at) is not None:

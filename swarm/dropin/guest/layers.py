@@ -57,12 +57,13 @@ class LayerReader:
     def readline(self) -> bytes:
         return self._file.readline()
 
-    def load_layer(self, layer: Source) -> None:
+    def load_layer(self, layer: Source, before_step: Callable[[], None] = lambda: None) -> None:
         with _open(layer) as self._file:
             size_bytes = self._file.seek(0, os.SEEK_END)
             self._file.seek(0)
             try:
                 while self._file.tell() < size_bytes:
+                    before_step()
                     function, args = self._unpickler.load()
                     function(*args)
             except BaseException:

@@ -199,6 +199,9 @@ class LocalRecorder(FileRecorder):
             else:
                 self._observe(self._note_new, args, super().note_event, event, args)
 
+    def give_up(self) -> None:
+        self._budget.exhaust()
+
     def _note_writable(self, file: str) -> None:
         if ".pyc." in file:  # an import writes it once, and then removes the last suffix
             self.initial_sizes[os.fsencode(file.rpartition(".")[0])] = 0

@@ -20,7 +20,10 @@ from importlib.machinery import SourceFileLoader
 from types import CodeType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
-from swarm.content.dropin_format import CHANGED, ERROR, UNCHANGED, check_format, pin
+import msgspec
+
+from swarm.content.dropin_format import CHANGED, CLEARANCE_PREFIX, ERROR, UNCHANGED, check_format, pin
+from swarm.content.environment import Clearance
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.dropin.encoding.errors import attach_copy, describe_error
@@ -36,10 +39,11 @@ from swarm.dropin.guest.layers import check_global as check_global  # noqa: PLC0
 from swarm.dropin.guest.layers import import_submodule as import_submodule  # noqa: PLC0414
 from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
+from swarm.dropin.guest.local_recorder import LocalRecorder
 from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.shared_objects import is_returned, is_unchanged, runs_program_hooks
 from swarm.dropin.guest.witness import get_witness
-from swarm.functions.guest import get_in_place, get_view
+from swarm.functions.guest import get_in_place, get_view, get_watcher
 from swarm.functions.inputs import read_arguments
 from swarm.functions.wrappers import is_library
 from swarm.process.platform import open_write_counter
@@ -70,12 +74,13 @@ class _Loader(LayerReader):
             self._globals.restore()
         self._chunk = chunk
         if len(layers) <= self.count:
-            return load_call()
+            with get_watcher().watch_loading():
+                return load_call()
         random_state = random.getstate()
         added = [rule for rule in warnings.filters if self.count and rule not in self._filters]
-        with _hide_output(), _protect_files():
+        with _hide_output(), _discard_changes(), get_watcher().watch_imports():
             for layer in layers[self.count :]:
-                self.load_layer(layer)
+                self.load_layer(layer, _guard_imports)
             loaded = load_call()
         if start_method == "fork":  # it would have undone a module's seed
             random.setstate(random_state)
@@ -87,10 +92,14 @@ class _Loader(LayerReader):
         return loaded
 
 
-def _protect_files() -> contextlib.AbstractContextManager[None]:
-    """Return a context in which imports leave the program's files as they are."""
+def _guard_imports() -> None:
+    if start_method == "fork":
+        get_watcher().guard_imports()
+
+
+def _discard_changes() -> contextlib.AbstractContextManager[None]:
     if in_place := get_in_place():
-        return in_place.protect_files(lambda: start_method == "fork")
+        in_place.check_paths()
     view = get_view()
     return contextlib.nullcontext() if view is None else view.discard_changes()
 
@@ -111,6 +120,10 @@ class _Group(CallReader):
         if calls.startswith(pickle.PROTO, file.tell()):
             sharing = pickle.load(file)  # noqa: S301
         self._shared_parts, self._needs_verdict, limit_s = sharing
+        clearance = None
+        if file.read(len(CLEARANCE_PREFIX)) == CLEARANCE_PREFIX:
+            clearance = msgspec.json.decode(file.readline(), type=Clearance)
+        get_watcher().begin_task(clearance, is_divisible=not self._shared_parts)
         self._is_unchanged = False
         #: The values of calls that share objects, by their index.
         self._values: Final[dict[int, object]] = {}
@@ -126,6 +139,11 @@ class _Group(CallReader):
         self._directory = os.curdir
         with contextlib.suppress(OSError):  # it has been removed
             self._directory = os.getcwd()
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the failure of the running call leaves no result that could count without it."""
+        return not self.results or (get_watcher().is_stopped and bool(self._shared_parts))
 
     def prepare_next(self) -> bool:
         """Separate the last call from the next one. Return False if that should go to another task."""
@@ -154,6 +172,13 @@ class _Group(CallReader):
             return pack(value)
         self._postponed.append(len(self.results))  # as in the standard pools, its hooks run once, after the last call
         return None
+
+    def add_error(self, error: BaseException) -> bool:
+        """Note the failure of a later call, and return whether the group goes on."""
+        if get_watcher().is_stopped:  # the call counts as one that has not run
+            return False
+        self.results.append({ERROR: describe_error(error, is_sent=self.is_sent)})
+        return self.is_sent  # on the local swarm, it would run again if a later call crashed
 
     def pack_postponed(self, pack: Callable[[object], object]) -> None:
         for index in self._postponed[len(self._packed) :]:
@@ -214,7 +239,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         parts: The function, and then the large arguments.
         calls: A pickled list of each call's chunk, the positions of its parts, and its arguments. If they share
             objects, a second pickle has the number of the parts with those, whether to check them, and ``limit_s``. The
-            results then end with a verdict. The number of the task's format comes last.
+            results then end with a verdict. A ``Clearance`` may follow, and then the number of the task's format.
         state: The number of the ``State`` to which the layers belong.
         layers: The program's globals. A fork of the program needs none.
         own_modules: The modules whose classes a result may have, or None to discard the results.
@@ -240,6 +265,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         for index, call in enumerate(group.rows):
             if index and not group.prepare_next():
                 break
+            get_watcher().select_call(index)
             try:
                 load_call = functools.partial(group.load, *call)
                 function, scope, args, kwargs = _process.loader.load(layers, call[0], load_call)
@@ -255,10 +281,9 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                 group.results.append(value)
             except BaseException as exc:
                 attach_copy(exc, pack)
-                if not index:
+                if group.is_lost:
                     raise
-                group.results.append({ERROR: describe_error(exc, is_sent=group.is_sent)})
-                if not group.is_sent:  # if a later call crashed, this one would run again
+                if not group.add_error(exc):
                     break
     verdict = group.conclude(pack)
     return [*group.results, *randomness.list_verdicts(), *verdict]
@@ -283,18 +308,29 @@ def _watch(
     """Yield a function that takes a call's index, and its function and arguments, and returns its recording."""
     view = get_view()
     in_place = get_in_place()
-    if witnessed is not None and view is None:
-        journal, started_ns, is_resumed, job, number = witnessed
-        if in_place is None:
-            witness = get_witness(journal, started_ns, is_resumed)
-        else:
-            witness = get_witness(in_place.records, started_ns, is_resumed, is_remote=True)
-        with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
-            yield witness.watch_call
-    elif view is not None and view.layout.shared:
-        yield lambda index, call: view.record_changes(None if is_initializer else index, read_arguments(*call))
+    witness = None
+
+    @contextlib.contextmanager
+    def watch_call(index: int, call: Any) -> Iterator[None]:
+        recording: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
+        if witness is not None:
+            recording = witness.watch_call(index, call)
+        elif view is not None and view.layout.shared:
+            recording = view.record_changes(None if is_initializer else index, read_arguments(*call))
+        with recording, get_watcher().watch_call(None if witness is None else witness.files):
+            yield
+
+    if witnessed is None or view is not None:
+        yield watch_call
+        return
+    journal, started_ns, is_resumed, job, number = witnessed
+    if in_place is None:
+        witness = get_witness(journal, started_ns, is_resumed)
     else:
-        yield lambda *_: contextlib.nullcontext()
+        get_watcher().ignore(LocalRecorder, "_observe")
+        witness = get_witness(in_place.records, started_ns, is_resumed, is_remote=True)
+    with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
+        yield watch_call
 
 
 @pin

@@ -6,11 +6,12 @@ import pickle
 from collections.abc import Sequence
 
 import attrs
+import msgspec
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.calls import VERDICT_LABEL
-from swarm.content.dropin_format import add_format
+from swarm.content.dropin_format import CLEARANCE_PREFIX, add_format
 from swarm.dropin.calls import Call, SharedChunk, index_parts
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute
@@ -60,6 +61,8 @@ def draft_group(
         if _asks_for_verdict(shared, route):
             data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
         limit_s = None
+    if calls and route.gaps is not None:
+        data += CLEARANCE_PREFIX + msgspec.json.encode(route.gaps.clearance)
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
     args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
@@ -73,7 +76,7 @@ def draft_group(
         arguments=route.encode_arguments(args, options),
         initializer=None if shipment.initializer is None else draft_group(*shipment.initializer, [], None),
         max_calls_per_child=shipment.max_calls_per_child,
-        summary=_summarize(calls) if calls else None,
+        summary=summarize_calls(calls) if calls else None,
     )
 
 
@@ -85,7 +88,7 @@ def _asks_for_verdict(shared: SharedChunk, route: PickledRoute) -> bool:
     return not shared.is_metered or isinstance(route, LocalPickledRoute) or VERDICT_LABEL in route.labels
 
 
-def _summarize(calls: Sequence[Call]) -> str:
+def summarize_calls(calls: Sequence[Call]) -> str:
     first = calls[0].summary
     if first is None:
         first = summarize_arguments(*pickle.loads(calls[0].data))  # noqa: S301 -- this process made it

@@ -7,7 +7,7 @@ import itertools
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any, Final
 
@@ -20,13 +20,13 @@ from swarm.dropin import reasons
 from swarm.dropin.calls import Call, SharedChunk
 from swarm.dropin.counts import WORK, count_progress
 from swarm.dropin.job.overdue import OverdueGroups, list_separators
-from swarm.dropin.job.shipment import Shipment, draft_group
+from swarm.dropin.job.shipment import Shipment, draft_group, summarize_calls
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
-from swarm.dropin.receiving.returned_files import Author
+from swarm.dropin.receiving.returned_files import Author, get_summary
 from swarm.dropin.receiving.routes import Outcomes, PickledRoute, SentPickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
@@ -177,9 +177,7 @@ class JobLane(Lane):
 
         def confirm_and_finish(outcome: Outcome | BaseException) -> None:
             if isinstance(outcome, Outcome):
-                gaps.note_own_success(
-                    group.name, [group.calls[index].id for index in outcome.finished], _read_pickles(group.calls[0])
-                )
+                gaps.note_own_success(group.name, [group.calls[index].id for index in outcome.finished])
             else:
                 gaps.note_own_error(group.name, [call.id for call in group.calls], outcome)
             finish(outcome)
@@ -193,7 +191,14 @@ class JobLane(Lane):
 
     def build_reader(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> Reader:
         author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
-        return functools.partial(outcomes.read, index, author, self._swarm.gaps)
+
+        def read() -> tuple[bool, Any]:
+            outcome = outcomes.read(index, author, self._swarm.gaps)
+            if gap := outcomes.verdict.find_gap(index):
+                get_summary().add_gap(call.id, f"{call.context.name}({summarize_calls([call])})", gap)
+            return outcome
+
+        return read
 
     def check_open(self) -> None:
         self._dispatcher.check_open()
@@ -353,7 +358,7 @@ class JobLane(Lane):
         if gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
         self._router.keep_call(group.name, gap)
-        if group.name in self._missed and not gaps.is_isolated(result):  # its effects must not happen twice
+        if group.name in self._missed and not gaps.can_repeat(result):  # its effects must not happen twice
             raise _describe_missed(group.name, self._missed[group.name])
         return Outcome(staying=() if gap.is_repaired else range(len(group.calls)))
 
@@ -384,6 +389,8 @@ class JobLane(Lane):
         if calls[0].shared is not None and not self._accept_shared(attempts.group, calls[0].shared, outcomes):
             self._recorder.record_discarded(key)
             return Outcome(staying=range(len(calls)))
+        if outcomes.verdict.gaps and self._swarm.gaps is not None:  # --resume can give those calls another attempt
+            self._recorder.record_discarded(key)
 
         @functools.cache
         def record_delivery() -> None:
@@ -409,7 +416,7 @@ class JobLane(Lane):
         shared.record(bool(outcomes.is_unchanged))
         start = group.calls[0].offset
         count = outcomes.count
-        can_repeat = self._swarm.gaps is not None and self._swarm.are_isolated
+        can_repeat = self._swarm.gaps is not None and self._swarm.gaps.can_repeat(outcomes.result)
         if not all(map(outcomes.has_value, range(count))):
             if can_repeat:
                 return False  # to confirm the exception, the own lane needs the earlier calls too
@@ -444,12 +451,6 @@ class JobLane(Lane):
         if result.status is Status.COMPLETED or result.reason == Reason.SETUP_FAILED or self._swarm.is_sharing:
             return False
         return not self._swarm.job_options.reward_wei
-
-
-def _read_pickles(call: Call) -> Iterator[bytes]:
-    yield call.data
-    for part in filter(None, (call.context.function, *call.parts)):
-        yield part.read()
 
 
 def _describe_missed(function: str, variable: str) -> ConfigurationError:

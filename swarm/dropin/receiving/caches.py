@@ -66,6 +66,12 @@ def find_cache(report: EnvironmentReport | None) -> Cache | None:
     return None
 
 
+def blame_cache(report: EnvironmentReport | None, gap: Obstacle) -> Obstacle:
+    """Return a gap with a library's cache as its reason, if the worker has missed something that is in one here."""
+    cache = find_cache(report)
+    return gap if cache is None else gap._replace(cause=cache.obstacle.cause, remedy=cache.obstacle.remedy)
+
+
 def _list_candidates(name: str, *, is_hidden: bool) -> Iterator[tuple[str, Cache]]:
     """Yield the paths at which the program's own process may find what a worker has looked for, with their caches."""
     path = os.path.expanduser(name) if name.startswith(f"{HOME}/") else name

@@ -1,4 +1,4 @@
-"""What the program is told about the files of its calls, as they arrive and when it ends."""
+"""What the program is told about the files and the gaps of its calls, as they arrive and when it ends."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from typing import Final
 
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.notices import MAX_LISTED, NOTICES
+from swarm.dropin.reasons import Obstacle
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
 
 __all__: list[str] = []
 
@@ -42,11 +44,12 @@ class Summary:
 
     def __init__(self, kept: KeptFiles) -> None:
         self._kept: Final = kept
-        self._lines: Final[dict[Section, dict[str, str]]] = {section: {} for section in Section}
+        self._lines: Final[dict[str, dict[str, str]]] = {section: {} for section in Section}
+        self._remedies: Final[dict[str, str]] = {}
         self._is_list_complete = True
-        self._last_saved: Section | None = None
+        self._last_saved: str | None = None
         #: The paths that notices have named since ``_period_started_at``.
-        self._named: Final[dict[Section, set[str]]] = collections.defaultdict(set)
+        self._named: Final[dict[str, set[str]]] = collections.defaultdict(set)
         self._period_started_at = -math.inf
         self._map_key: object = None
 
@@ -68,6 +71,18 @@ class Summary:
         if _is_interactive() or section in (Section.REFUSED, Section.NOT_DELETED):
             self._announce(section, lines)
 
+    def add_gap(self, call: int, text: str, gap: Obstacle) -> None:
+        """Record a call whose outcome the program has got despite a gap, given its ID and its text."""
+        verdict = "The run is incomplete" if gap.loses_output else "Results may be wrong"
+        heading = f"{verdict}. These calls could not run again on this machine.\nEach has a gap, because {gap.headline}"
+        detail = gap.cause.partition("\n")[2].strip()
+        lines = {str(call): escape_line(f"{text}: {detail}" if detail else text)}
+        self._remedies.setdefault(heading, gap.remedy)
+        self._lines.setdefault(heading, {}).update(lines)
+        self._save(heading, list(lines.values()))
+        if _is_interactive():
+            self._announce(heading, lines)
+
     @property
     def has_missing_outputs(self) -> bool:
         return bool(self._lines[Section.UNSHARED] or self._lines[Section.REFUSED])
@@ -84,6 +99,8 @@ class Summary:
         for section, lines in self._lines.items():
             if lines:
                 parts.append(format_list(f"{section}:", sorted(lines.values()), MAX_LISTED))
+            if remedy := self._remedies.get(section):
+                parts.append(remedy)
         if any(len(lines) > MAX_LISTED for lines in self._lines.values()):
             parts.append(self._refer_to_list())
         counts = []
@@ -100,7 +117,7 @@ class Summary:
         directory = Path(self._kept.directory)
         return f"~/{directory.relative_to(Path.home())}" if directory.is_relative_to(Path.home()) else str(directory)
 
-    def _announce(self, section: Section, lines: Mapping[str, str]) -> None:
+    def _announce(self, section: str, lines: Mapping[str, str]) -> None:
         named = self._named[section]
         new = [path for path in lines if path not in named]
         if not new or len(named) > MAX_LISTED:
@@ -117,17 +134,17 @@ class Summary:
 
     def _refer_to_list(self) -> str:
         if not self._is_list_complete:
-            return "There are more such files, but their list could not be saved."
-        return f"There are more such files. The complete list is in:\n  {self.show_directory()}/{_LIST_NAME}"
+            return "There are more, but their list could not be saved."
+        return f"There are more. The complete list is in:\n  {self.show_directory()}/{_LIST_NAME}"
 
-    def _save(self, section: Section, lines: list[str]) -> None:
+    def _save(self, section: str, lines: list[str]) -> None:
         """Extend the list at once, because the program may be killed."""
         if not lines:
             return
         try:
             path = os.path.join(self._kept.directory, _LIST_NAME)
             with open(path, "a", encoding="utf-8", errors="backslashreplace") as file:
-                heading = "" if section is self._last_saved else f"{section}:"
+                heading = "" if section == self._last_saved else f"{section}:"
                 file.write(format_list(heading, lines, len(lines)).lstrip("\n") + "\n")
             self._last_saved = section
         except OSError:  # a full disk must not fail the call

@@ -1,53 +1,55 @@
-"""The search for what a worker's attempt has lacked. Such an attempt is discarded, and its calls run on the own lane.
+"""The decision whether a worker's attempt counts. If not, it is discarded, and its calls run again.
 
 A worker's reports are untrusted. At most, a false one makes a call run on this machine.
 """
 
 from __future__ import annotations
 
-import contextlib
+import collections
+import math
 import os
 import re
 import shutil
-import tempfile
 import threading
 import traceback
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
-from cachetools import TTLCache
-
 from swarm.api.results import Result
-from swarm.code.differences import Difference, find_differences, find_providers
-from swarm.code.installed import Installed, Provider, describe_provider
+from swarm.code.installed import Provider, describe_provider
 from swarm.content.call_reports import INPUT_TOO_LARGE
-from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
+from swarm.content.environment import (
+    OWN_PYTHON,
+    Clearance,
+    EnvironmentReport,
+    Kind,
+    hash_finding,
+)
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import Obstacle
-from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, find_cache
+from swarm.dropin.receiving.caches import blame_cache
+from swarm.dropin.receiving.findings import FINDINGS, has_written_here, needs_host
 from swarm.dropin.routing import Router
 from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
 from swarm.formatting.counts import list_names
 from swarm.formatting.terminal import escape_line
 from swarm.functions.guest import NETWORK_REMEDY
 from swarm.functions.imports import find_spec
-from swarm.model import Reason
+from swarm.model import Reason, Status
 from swarm.pool.bundles import Bundle, read_environment
 from swarm.pool.routes import UNREADABLE
-from swarm.privacy.known import is_dotenv
 
 __all__: list[str] = []
 
-#: The program may create a file later, so what an observation means is remembered only for this long.
-_REMEMBERED_S: Final = 5.0
-_MAX_REMEMBERED: Final = 10_000
+#: Each stop costs a process, so a function stays here if this many have turned out to be needless.
+_MAX_NEEDLESS_STOPS: Final = 20
+#: Every task carries the cleared findings.
+_MAX_CLEARED: Final = 2000
 _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
 _MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
-_TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 _REPETITION_NOTICE: Final = "Its first attempt had no sandbox, so what that has done may happen twice."
 
 
@@ -56,7 +58,7 @@ class Gaps:
 
     Args:
         router: The pool's router.
-        is_isolated: Returns whether a result's attempt can have had no effect outside its sandbox.
+        is_isolated: Returns whether a result's worker has a sandbox without a network.
         is_private: The workers are the user's own. A call that has failed for something that its worker lacks runs
             again even if it was not isolated, as it does when such a worker is lost.
     """
@@ -64,7 +66,11 @@ class Gaps:
     def __init__(self, router: Router, is_isolated: Callable[[Result], bool], *, is_private: bool = False) -> None:
         self._is_private: Final = is_private
         self.router: Final = router
-        self.is_isolated: Final = is_isolated
+        self._is_isolated: Final = is_isolated
+        variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
+        self.clearance = Clearance(variables=variables)
+        #: The findings for which calls of each function have been stopped needlessly.
+        self._stops: Final[dict[str, set[frozenset[int]]]] = collections.defaultdict(set)
         #: The own lane runs calls anyway, so it confirms every exception, and not only the first of a type.
         self._is_sharing: Final = router.placement is Placement.BOTH
         self._lock: Final = threading.RLock()
@@ -74,19 +80,29 @@ class Gaps:
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
-        self._compared: Final[TTLCache[tuple[Observation, Installed], tuple[list[Provider], list[Difference]]]] = (
-            TTLCache(_MAX_REMEMBERED, _REMEMBERED_S)
-        )
+
+    def can_repeat(self, result: Result, index: int = 0) -> bool:
+        """Return whether a task's calls from some index on can run again here, because they have had no effect."""
+        report = read_environment(result)
+        if report is None or report.supervision is None:
+            return self._is_isolated(result)
+        if self._needs_host(report):
+            return False
+        return index >= report.supervision.repeatable_from and not has_written_here(report)
 
     def judge_task(self, function: str, result: Result, bundle: Bundle, used: ContentRef) -> Obstacle | None:
-        """Return the gap that a task's observations show, if its attempt may be discarded."""
-        report = read_environment(result)
+        """Return the reason to discard a whole task. Otherwise, its calls may still have gaps."""
+        report = read_environment(result) or EnvironmentReport(OWN_PYTHON)
+        verdict = FINDINGS.judge(result, bundle, used)
         with self._lock:
-            gap = None if report is None else self._compare(function, report, bundle, used)
-            if gap is None and used not in self._tainted:
-                return None
-            if not self.is_isolated(result):
-                if gap is not None and self._is_sharing and not gap.is_repaired:
+            lacking = bundle.select_lacking(verdict.providers, report, used)
+            gap = verdict.find_gap(math.inf) or (_add_packages(function, lacking, bundle) if lacking else None)
+            is_void = _was_stopped(result, report)
+            if self._needs_host(report) or (gap is None and used not in self._tainted):
+                self._clear(function, report)
+                return reasons.TAINTED if is_void else None
+            if not (is_void or self.can_repeat(result)):
+                if gap is not None and not gap.is_repaired:
                     self.router.keep_call(function, gap._replace(is_final=True))
                 return None
             if used not in self._tainted:
@@ -95,50 +111,51 @@ class Gaps:
                     bundle.renew()
         return gap or reasons.TAINTED
 
-    def judge_error(self, function: str, call: int, result: Result, error: BaseException) -> Obstacle | None:
+    def judge_error(
+        self, function: str, call: int, result: Result, error: BaseException, index: int = 0
+    ) -> Obstacle | None:
         """Return the gap that a call's failure shows, if its attempt may be discarded."""
         if gap := _find_in_setup(result, error):
             return gap
+        report = read_environment(result) or EnvironmentReport(OWN_PYTHON)
         gap = _find_in_error(error)
         if gap is not None and gap.kind in (Kind.NETWORK, Kind.PATH):
-            gap = _blame_cache(read_environment(result), gap)
-        if gap is not None and self._is_private and not self.is_isolated(result):
-            return gap._replace(remedy=f"{_REPETITION_NOTICE}\n{gap.remedy}", is_final=True)
-        if gap is None and _is_foreign(error):
-            gap = reasons.WORKER_ERROR.about(_describe(error)) if self._is_sharing else None
-        elif gap is None and self._needs_confirmation(function, error) and self.is_isolated(result):
-            gap = reasons.UNCONFIRMED_ERROR.about(_describe(error))
-            self._doubted[call] = _blame_cache(read_environment(result), gap)
-            return reasons.SILENT
-        return gap if gap is not None and self.is_isolated(result) else None
+            gap = blame_cache(report, gap)
+        if self.can_repeat(result, index):
+            return gap or self._doubt_error(function, call, report, error)
+        if gap is None or not self._is_private:
+            return None
+        if is_unreturnable(error) and report.is_in_place:
+            return None  # the call has finished, so all of its effects would repeat
+        return gap._replace(remedy=f"{_REPETITION_NOTICE}\n{gap.remedy}", is_final=True)
 
-    def note_own_success(self, function: str, calls: Iterable[int], pickles: Iterable[bytes] = ()) -> None:
-        """Stop offering a function if one of these calls has failed on a worker. ``pickles`` are their arguments."""
+    def note_own_success(self, function: str, calls: Iterable[int]) -> None:
+        """Stop offering a function if one of these calls has failed on a worker."""
         for call in calls:
             if (gap := self._doubted.pop(call, None)) is not None:
-                self.router.keep_call(function, _blame_temporary_file(pickles, gap))
+                self.router.keep_call(function, gap)
 
     def note_own_error(self, function: str, calls: Iterable[int], error: BaseException) -> None:
         for call in calls:
             if self._doubted.pop(call, None) is not None:
                 self._confirmed.add((function, type(error).__name__))
 
-    def judge_value(self, result: Result) -> Obstacle | None:
-        """Return a gap if a task's values name a file that is left in its sandbox, and its attempt may be discarded."""
-        record = result.raw_record or b""
-        if _TEMPORARY_PATH in record and (report := read_environment(result)):
-            for kind, name in report.observations:
-                if kind == Kind.REMOVED:
-                    record = record.replace(_TEMPORARY_PATH + name.encode(), b"")
-        if _TEMPORARY_PATH not in record or not self.is_isolated(result):
-            return None
-        return reasons.TEMPORARY_RESULT
-
-    def judge_files(self, result: Result, obstacle: Obstacle | None) -> Obstacle | None:
+    def judge_files(self, result: Result, obstacle: Obstacle | None, index: int) -> Obstacle | None:
         """Return the gap for changes that cannot all be applied, if their attempt may be discarded."""
-        if obstacle is None or (obstacle.is_conflict and not self._is_sharing) or not self.is_isolated(result):
+        if obstacle is None or (obstacle.is_conflict and not self._is_sharing) or not self.can_repeat(result, index):
             return None
         return obstacle
+
+    def _doubt_error(
+        self, function: str, call: int, report: EnvironmentReport, error: BaseException
+    ) -> Obstacle | None:
+        """Return the reason to repeat a call that has failed without a known gap, if there is one."""
+        if _is_foreign(error):
+            return reasons.WORKER_ERROR.about(_describe(error)) if self._is_sharing else None
+        if not self._needs_confirmation(function, error):
+            return None
+        self._doubted[call] = blame_cache(report, reasons.UNCONFIRMED_ERROR.about(_describe(error)))
+        return reasons.SILENT
 
     def _needs_confirmation(self, function: str, error: BaseException) -> bool:
         """Return whether to repeat a call that has raised an exception. Its worker may lack state that is not found."""
@@ -147,62 +164,39 @@ class Gaps:
         is_new = (function, type(error).__name__) not in self._confirmed
         return is_new and isinstance(error, Exception) and not self.router.is_ordered
 
-    def _compare(self, function: str, report: EnvironmentReport, bundle: Bundle, used: ContentRef) -> Obstacle | None:
-        lacking: set[Provider] = set()
-        found: list[Difference] = []
-        project = bundle.get_project(used)
-        for kind, name in report.observations:
-            if kind == Kind.NETWORK:
-                return _blame_cache(report, _describe_network(name, bundle))
-            key = ((kind, name), project.installed)
-            if key not in self._compared:
-                self._compared[key] = (find_providers(kind, name, project), list(find_differences(kind, name, project)))
-            providers, differences = self._compared.get(key, ([], []))
-            lacking.update(bundle.select_lacking(providers, report, used))
-            # The variables of a dotenv file are sent or withheld one by one.
-            found += (one for one in differences if not (one.kind is Kind.PATH and is_dotenv(Path(one.name))))
-        if found:
-            difference = min(found, key=lambda one: one.kind is Kind.PATH)  # --files would also cover reading it
-            gap = reasons.describe_difference(*difference)
-            return _blame_cache(report, gap) if difference.kind is Kind.PATH else gap
-        if report.is_partial:
-            return reasons.PARTIAL_REPORT
-        if not lacking:
-            return None
-        names = sorted(map(describe_provider, lacking))
-        if bundle.add_packages(lacking):
-            NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
-            return reasons.TAINTED
-        return reasons.MISSING_PACKAGE.about(list_names(names))
+    def _needs_host(self, report: EnvironmentReport) -> bool:
+        """Return whether calls would not work here. If the own lane has their function too, they must."""
+        return not self._is_sharing and needs_host(report)
+
+    def _clear(self, function: str, report: EnvironmentReport) -> None:
+        """Tell workers that a report's findings need not stop a call."""
+        if report.supervision is None or not (doubts := frozenset(report.supervision.doubts)):
+            return
+        earlier = self.clearance.findings if len(self.clearance.findings) < _MAX_CLEARED else frozenset()
+        self.clearance = Clearance(earlier | doubts, self.clearance.variables)
+        if report.supervision.is_stopped:
+            self._stops[function].add(doubts)
+            if len(self._stops[function]) > _MAX_NEEDLESS_STOPS:
+                self.router.keep_call(function, reasons.PARTIAL_REPORT._replace(is_final=True))
 
 
-def _describe_network(address: str, bundle: Bundle) -> Obstacle:
-    layout = bundle.project.layout
-    gap = reasons.NETWORK.about(f" ({escape_line(address)})")
-    if address.partition(":")[0] == HUB_HOST and layout is not None and layout.shared:
-        return gap._replace(remedy=f"{HUB_REMEDY}\n{gap.remedy}")
-    return gap
+def _was_stopped(result: Result, report: EnvironmentReport) -> bool:
+    """Return whether a task's first call was stopped, so that it has no outcome to keep."""
+    return report.supervision is not None and report.supervision.is_stopped and result.status is not Status.COMPLETED
 
 
-def _blame_cache(report: EnvironmentReport | None, gap: Obstacle) -> Obstacle:
-    """Return a gap with a library's cache as its reason, if the worker has missed something that is in one here."""
-    cache = find_cache(report)
-    return gap if cache is None else gap._replace(cause=cache.obstacle.cause, remedy=cache.obstacle.remedy)
-
-
-def _blame_temporary_file(pickles: Iterable[bytes], gap: Obstacle) -> Obstacle:
-    """Suggest a remedy for a failure that has no observed cause. No worker sees what a C library lacks."""
-    temporary = os.fsencode(os.path.join(tempfile.gettempdir(), tempfile.gettempprefix()))
-    with contextlib.suppress(ConfigurationError):  # a large argument has left the memory
-        if gap.remedy == reasons.UNCONFIRMED_ERROR.remedy and any(temporary in data for data in pickles):
-            return gap._replace(remedy=f"Its arguments name a temporary file. {reasons.TEMPORARY_RESULT.remedy}")
-    return gap
+def _add_packages(function: str, lacking: Collection[Provider], bundle: Bundle) -> Obstacle:
+    names = sorted(map(describe_provider, lacking))
+    if bundle.add_packages(lacking):
+        NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
+        return reasons.TAINTED
+    return reasons.MISSING_PACKAGE.about(list_names(names))
 
 
 def _find_in_setup(result: Result, error: BaseException) -> Obstacle | None:
     """Return the gap for a call that has had no effect, such as one that has not started."""
     if result.reason == Reason.SETUP_FAILED:
-        return _blame_cache(read_environment(result), reasons.FAILED_SETUP.about(_describe(error)))
+        return blame_cache(read_environment(result), reasons.FAILED_SETUP.about(_describe(error)))
     if result.reason == INPUT_TOO_LARGE:  # the root has found no other worker for it
         return reasons.NO_ROOM.about(_describe(error))
     return None
@@ -216,7 +210,7 @@ def is_unreturnable(error: BaseException) -> bool:
 
 
 def _find_in_error(error: BaseException) -> Obstacle | None:
-    """Return a gap that an exception shows. The worker does not observe C libraries, and one of 0.4.0 no sockets."""
+    """Return a gap that an exception shows. A worker without the supervisor does not observe C libraries."""
     if is_unreturnable(error):
         return reasons.UNSAFE_RESULT.about(_describe(error))
     if isinstance(error, ConfigurationError):  # the worker could not rebuild a global

@@ -75,6 +75,10 @@ class _Program:
 _program = _Program()
 
 
+def get_summary() -> Summary:
+    return _program.summary
+
+
 class Author(NamedTuple):
     """The call that has made some changes."""
 

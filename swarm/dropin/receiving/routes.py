@@ -24,7 +24,8 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.parts import holds_state
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.caches import find_cache
-from swarm.dropin.receiving.gaps import Gaps, is_unreturnable
+from swarm.dropin.receiving.findings import FINDINGS, Verdict
+from swarm.dropin.receiving.gaps import Gaps
 from swarm.dropin.receiving.output import OutputRelay
 from swarm.dropin.receiving.returned_files import Author, receive_changes
 from swarm.errors import MalformedInput, SwarmError, TaskError
@@ -38,6 +39,11 @@ from swarm.privacy.variables import Variables
 
 __all__: list[str] = []
 
+_UNSUPERVISED_NOTICE: Final = (
+    "A worker cannot see the files and connections that compiled code uses, so share all that calls need.\n"
+    "To see them, it needs task-swarm 0.6.0, Linux 5.3, and permission to use ptrace."
+)
+
 
 class PickledRoute(Route):
     """What both routes have in common. See ``unpack_result`` for the attributes."""
@@ -46,12 +52,17 @@ class PickledRoute(Route):
     own_modules: Collection[str] = ()
     may_pickle = True
     result_key = ""
+    gaps: Gaps | None = None
 
     def find_missed_variable(self, _result: Result, /) -> str | None:
         """Return a withheld variable that a task has looked for. Its result then does not count."""
 
     def find_gap(self, _result: Result, /) -> Obstacle | None:
         """Return what else a task has lacked, if its calls can run on the own lane instead."""
+
+    def judge(self, _result: Result, /) -> Verdict:
+        """Return the gaps of a task that has not been discarded, and say once if its worker cannot see all."""
+        return Verdict({}, set())
 
     def repeat_warnings(self, result: Result) -> None:
         """Warn of the differences that an earlier run's result has."""
@@ -103,6 +114,14 @@ class SentPickledRoute(PickledRoute, SentRoute):
             return None
         return self.gaps.judge_task(self.name, result, self.bundle, self.code.bundle)
 
+    def judge(self, result: Result) -> Verdict:
+        if self.bundle is None or self.code is None:
+            return Verdict({}, set())
+        report = read_environment(result)
+        if result.status is Status.COMPLETED and (report is None or report.supervision is None):
+            NOTICES.add(_UNSUPERVISED_NOTICE)
+        return FINDINGS.judge(result, self.bundle, self.code.bundle)
+
     def review(self, result: Result) -> bool:
         """Inspect a result, unless it does not count."""
         if self.find_missed_variable(result) is not None or self.find_gap(result) is not None:
@@ -124,6 +143,7 @@ class Outcomes:
 
     def __init__(self, route: PickledRoute, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
         self.result: Final = result
+        self.verdict: Final = route.judge(result)
         self.count = 0
         self.is_unchanged: bool | None = None
         self.took_s: float | None = None
@@ -131,7 +151,7 @@ class Outcomes:
         self._entries: list[Any] = []
         self._error: BaseException | None = None
         self._is_judged = False
-        self._value_gap: Obstacle | None = None
+        self._later_gap: Obstacle | None = None
         if result.status is Status.COMPLETED:
             self._decode(stream)
         else:
@@ -182,29 +202,26 @@ class Outcomes:
         return read_environment(self.result) or EnvironmentReport(OWN_PYTHON)
 
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
-        if gaps.router.is_spoiled(self._route.name) and gaps.is_isolated(self.result):
+        is_void = gaps.router.is_spoiled(self._route.name) or self.verdict.find_gap(index) is not None
+        if is_void and gaps.can_repeat(self.result, index):
             raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:
-            gap = self._judge_error(gaps, call, outcome[1])
+            gap = gaps.judge_error(self._route.name, call, self.result, outcome[1], index)
         elif not self._is_judged:
             self._is_judged = True
-            self._value_gap = gaps.judge_value(self.result)
             if self.is_unchanged is not None:  # a later call could not run again without those before it
-                self._value_gap = self._value_gap or self._judge_files(gaps, range(index + 1, self.count))
-        gap = gap or self._value_gap or self._judge_files(gaps, [index])
+                self._later_gap = self._judge_files(gaps, range(index + 1, self.count))
+        gap = gap or self._later_gap or self._judge_files(gaps, [index])
         if gap is not None:
             gaps.router.keep_call(self._route.name, gap)
             raise NeedsThisMachine
 
-    def _judge_error(self, gaps: Gaps, call: int, error: BaseException) -> Obstacle | None:
-        if is_unreturnable(error) and self.environment.is_in_place and not gaps.is_isolated(self.result):
-            return None  # the call has finished, so all of its effects would repeat
-        return gaps.judge_error(self._route.name, call, self.result, error)
-
     def _judge_files(self, gaps: Gaps, indexes: Iterable[int]) -> Obstacle | None:
-        obstacles = () if self._files is None else map(self._files.find_obstacle, indexes)
-        return next(filter(None, (gaps.judge_files(self.result, obstacle) for obstacle in obstacles)), None)
+        for index in indexes:
+            if self._files and (gap := gaps.judge_files(self.result, self._files.find_obstacle(index), index)):
+                return gap
+        return None
 
     def list_files(self, index: int) -> list[Stored]:
         return [] if self._files is None else self._files.list_files(index)

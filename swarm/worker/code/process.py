@@ -97,6 +97,7 @@ class GuestProcess(ChildProcess):
         #: The source of each linked input, by the name of its directory.
         self._inputs: dict[str, bytes] = {}
         self._linking: Final = trio.Lock()
+        self._needs_replacement = False
         self._files, interpreter, own_variables = self._lay_out(environment)
         self.output: Final = Output(None)
         super().__init__(
@@ -158,7 +159,12 @@ class GuestProcess(ChildProcess):
                 _link(Path(os.fsdecode(path)), directory / link)
         self._inputs = wanted
 
+    @property
+    def is_crowded(self) -> bool:
+        return self._needs_replacement
+
     async def finish_call(self, response: Response, tools: Tools) -> None:
+        self._needs_replacement = response.is_crowded
         if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
             with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
                 await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
@@ -190,7 +196,6 @@ class SandboxedProcess(GuestProcess):
         self._sandbox: Final = sandbox
         self._layers: Final = layers
         self._has_installation: Final = environment.installed is not None
-        self._has_many_files = False
         self._counted_at = 0.0
         #: A descriptor of the sandbox's root directory.
         self._root: int | None = None
@@ -260,10 +265,6 @@ class SandboxedProcess(GuestProcess):
     def prepare_directory(self) -> None:
         """Return no directory for a call, because only the child may write to its scratch space."""
 
-    async def finish_call(self, response: Response, tools: Tools) -> None:
-        self._has_many_files = response.is_crowded
-        await super().finish_call(response, tools)
-
     def measure_memory(self) -> int:
         return read_resident_bytes(self.pid, f"/proc/self/fd/{self._root}") or 0
 
@@ -279,7 +280,7 @@ class SandboxedProcess(GuestProcess):
 
     @property
     def is_crowded(self) -> bool:
-        if self._has_many_files:
+        if super().is_crowded:
             return True
         if trio.current_time() < self._counted_at + _COUNT_INTERVAL_S:
             return False

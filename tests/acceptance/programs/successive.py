@@ -28,6 +28,10 @@ def list_processes():
 
 
 def chatter():
+    main = threading.main_thread().ident
+    while sys._current_frames()[main].f_code.co_name != "serve":  # the call's own report may take any time
+        time.sleep(0.01)
+    time.sleep(0.2)
     while True:
         print("from an earlier pool", flush=True)
         time.sleep(0.001)
@@ -54,7 +58,7 @@ def inspect_and_soil(number):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text("left")
     subprocess.Popen(["sleep", "600"], start_new_session=True)
-    late = threading.Timer(0.2, chatter)
+    late = threading.Thread(target=chatter)
     late.name = "soiled"
     late.daemon = True
     late.start()

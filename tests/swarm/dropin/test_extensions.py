@@ -37,6 +37,7 @@ def load():
 plain = load()
 layout = Layout(directory=os.getcwd(), home=os.getcwd())
 view = types.SimpleNamespace(layout=layout, recorder=SandboxRecorder(layout), prefix="", is_importing=False)
+view.install_hooks = lambda: None
 view.has_directory = lambda _: False
 view.report_unshared = list
 observer = Observer(pathlib.Path("bundle/code").absolute(), view)

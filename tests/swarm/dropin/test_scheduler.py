@@ -347,7 +347,7 @@ def test_a_paid_task_asks_for_a_verdict_only_if_every_worker_gives_one(labels):
     submit_shared(Scheduler(FakeLane("own"), workers), 2, is_divisible=None, is_metered=True)
     (group,) = workers.running
     context = group.calls[0].context
-    route = SimpleNamespace(labels=labels, may_pickle=False, encode_arguments=lambda args, _: args)
+    route = SimpleNamespace(labels=labels, may_pickle=False, gaps=None, encode_arguments=lambda args, _: args)
     shipment = attrs.evolve(context.shipment, route=SimpleNamespace(refresh=lambda: route))
     _, data, *_, limit_s = draft_group(context.function, shipment, group.calls, group.limit_s).arguments
     assert (data == add_format(pickle.dumps(pickle.loads(data)))) == (not labels)  # noqa: S301

@@ -23,8 +23,8 @@ from types import SimpleNamespace
 top = os.getcwd()
 layout = Layout(directory=top, home=top, shared=(f"{top}/data", f"{top}/single"))
 recorder = SandboxRecorder(layout)
-recorder.install()
 view = SimpleNamespace(layout=layout, recorder=recorder, prefix="", is_importing=False, has_directory=lambda _: False)
+view.install_hooks = recorder.install
 Observer(pathlib.Path(top, "bundle/code"), view).install()
 recorder.begin_task()
 for index, call in enumerate(sys.argv[1:]):

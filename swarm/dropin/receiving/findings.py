@@ -1,0 +1,178 @@
+"""The rule for gaps: the comparison of a worker's report with this machine.
+
+The report is untrusted. Its paths and addresses are only looked up.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import threading
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cachetools import TTLCache
+
+from swarm.api.results import Result
+from swarm.code.differences import find_differences, find_providers
+from swarm.code.installed import Provider
+from swarm.code.packing import Project
+from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
+from swarm.content.manifest import ContentRef
+from swarm.dropin import reasons
+from swarm.dropin.reasons import Obstacle
+from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
+from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
+from swarm.functions.identities import LOOPBACK, NOTHING, find_listener, has_file, identify_listener, stamp_content
+from swarm.pool.bundles import Bundle, read_environment
+from swarm.privacy.known import is_dotenv
+from swarm.privacy.variables import is_login_variable
+
+__all__: list[str] = []
+
+#: The program may create a file later, so what an observation means is remembered only for this long.
+_REMEMBERED_S: Final = 5.0
+_MAX_REMEMBERED: Final = 10_000
+_TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
+
+
+class Verdict(NamedTuple):
+    """What a task's report shows.
+
+    Attributes:
+        gaps: The gap that begins with each call, by its index. It also concerns the later calls of that process.
+        providers: The packages that have what the worker has looked for.
+    """
+
+    gaps: dict[int, Obstacle]
+    providers: set[Provider]
+
+    def find_gap(self, index: float) -> Obstacle | None:
+        """Return the gap that best explains a call's result."""
+        gaps = [gap for first, gap in sorted(self.gaps.items(), reverse=True) if first <= index]
+        return min(gaps, key=_rank, default=None)
+
+
+class Findings:
+    """The judge of observations. Every report of a process repeats many, so it remembers its answers."""
+
+    def __init__(self) -> None:
+        self._lock: Final = threading.Lock()
+        self._judged: Final[TTLCache[tuple[Observation, ContentRef, bool], tuple[list[Provider], Obstacle | None]]] = (
+            TTLCache(_MAX_REMEMBERED, _REMEMBERED_S)
+        )
+
+    def judge(self, result: Result, bundle: Bundle, used: ContentRef) -> Verdict:
+        verdict = Verdict({}, set())
+        if (report := read_environment(result)) is None:
+            return verdict
+        first_calls = report.supervision.first_calls if report.supervision else {}
+        for index, observation in enumerate(report.observations):
+            providers, gap = self._judge_once(observation, bundle.get_project(used), used, report)
+            verdict.providers.update(providers)
+            call = first_calls.get(index, 0)
+            if gap is not None and (call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call])):
+                verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
+        if report.is_partial:
+            verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
+        if _names_temporary_file(result.raw_record or b"", report):
+            verdict.gaps.setdefault(0, reasons.TEMPORARY_RESULT)
+        return verdict
+
+    def _judge_once(
+        self, observation: Observation, project: Project, used: ContentRef, report: EnvironmentReport
+    ) -> tuple[list[Provider], Obstacle | None]:
+        key = (observation, used, report.is_in_place)
+        with self._lock:
+            if (judged := self._judged.get(key)) is None:
+                gap = _find_gap(*observation, project, is_in_place=report.is_in_place)
+                judged = self._judged[key] = (find_providers(*observation, project), gap)
+        return judged
+
+
+FINDINGS: Final = Findings()
+
+
+def needs_host(report: EnvironmentReport) -> bool:
+    """Return whether calls have used a path or a server that only their host has."""
+    for kind, name in report.observations:
+        identity, _, path = name.partition(" ")
+        if kind == Kind.HOST_PATH and not os.path.lexists(path):
+            return True
+        if kind == Kind.LISTENER and identity != NOTHING and find_listener(path) is None:
+            return True
+        if kind == Kind.SYSTEM_PROGRAM and "\0" not in name and not shutil.which(name):
+            return True
+    return False
+
+
+def has_written_here(report: EnvironmentReport) -> bool:
+    """Return whether what a host takes for its own disk is also this machine's, and has got an output."""
+    return any(kind == Kind.HOST_OUTPUT and has_file(*name.partition(" ")[::2]) for kind, name in report.observations)
+
+
+def _rank(gap: Obstacle) -> tuple[bool, bool]:
+    """Put a lost output first. A missing path comes last, because the remedy for another gap may cover it."""
+    return not gap.loses_output, gap.kind is Kind.PATH
+
+
+def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> Obstacle | None:
+    if "\0" in name or (is_in_place and kind == Kind.VARIABLE and is_login_variable(name.partition("=")[0])):
+        return None
+    if kind == Kind.NETWORK:
+        return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
+    if kind == Kind.UNOBSERVED:
+        return reasons.INCOMPLETE_RECORD.about(escape_line(name))
+    if kind in _HOST_JUDGES:
+        identity, _, path = name.partition(" ")
+        return _HOST_JUDGES[kind](identity, path)
+    for difference in find_differences(kind, name, project):
+        if kind == Kind.PATTERN and name.endswith("/*") and "/" not in difference.name:
+            return reasons.LISTED_DIRECTORY.about(escape_line(difference.name))
+        # The variables of a dotenv file are sent or withheld one by one.
+        if not (difference.kind is Kind.PATH and is_dotenv(Path(difference.name))):
+            return reasons.describe_difference(*difference, is_in_place=is_in_place)
+    return None
+
+
+def _judge_listener(identity: str, address: str) -> Obstacle | None:
+    if identify_listener(find_listener(address)) in (NOTHING, identity):
+        return None
+    return reasons.LOCAL_SERVER.about(escape_line(address))
+
+
+def _judge_host_path(description: str, path: str) -> Obstacle | None:
+    identity, _, stamp = description.partition("/")
+    if not stamp or has_file(identity, path) or stamp_content(path) in (NOTHING, stamp):
+        return None
+    return reasons.OTHER_COPY.about(escape_line(show_path(path)))
+
+
+def _judge_host_output(identity: str, directory: str) -> Obstacle | None:
+    return None if has_file(identity, directory) else reasons.HOST_OUTPUT.about(escape_line(directory))
+
+
+_HOST_JUDGES: Final = {
+    Kind.LISTENER.value: _judge_listener,
+    Kind.HOST_PATH.value: _judge_host_path,
+    Kind.HOST_OUTPUT.value: _judge_host_output,
+}
+
+
+def _describe_network(address: str, project: Project) -> Obstacle:
+    gap = reasons.NETWORK.about(f" ({escape_line(address)})")
+    if address.partition(":")[0] == HUB_HOST and project.layout is not None and project.layout.shared:
+        return gap._replace(remedy=f"{HUB_REMEDY}\n{gap.remedy}")
+    return gap
+
+
+def _names_temporary_file(values: bytes, report: EnvironmentReport) -> bool:
+    """Return whether a task's values name a temporary file that is left on its worker."""
+    for kind, name in report.observations:
+        identity, _, path = name.partition(" ")
+        if kind == Kind.SCRATCH and path.encode() in values and not has_file(identity, path):
+            return True
+        if kind == Kind.REMOVED and _TEMPORARY_PATH in values:
+            values = values.replace(_TEMPORARY_PATH + name.encode(), b"")
+    return _TEMPORARY_PATH in values

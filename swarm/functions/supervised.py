@@ -1,0 +1,252 @@
+"""The observer of a supervised process. It says whose work each thread does, and reports the supervisor's record."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import importlib.metadata
+import inspect
+import linecache
+import os
+import posix
+import stat
+from collections.abc import Callable, Collection, Iterator
+from importlib.machinery import FileFinder, SourceFileLoader
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from swarm.content.environment import Clearance, EnvironmentReport, Kind, Supervision
+from swarm.functions.file_events import UNOBSERVED, Operation
+from swarm.functions.file_recorder import FileRecorder
+from swarm.functions.in_place import InPlace, refuse_import
+from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
+from swarm.functions.supervisor.client import Supervisor
+from swarm.functions.supervisor.memory import Role
+from swarm.functions.supervisor.surroundings import Surroundings
+from swarm.functions.view import View
+from swarm.functions.wrappers import Wrapper, hide_frame, is_library
+
+__all__: list[str] = []
+
+#: Python looks for modules and their source with these. It does without the script, which workers do not have.
+_CODE_SEARCHES: Final = (
+    (FileFinder, "find_spec"),
+    (importlib.metadata.FastPath, "search"),  # type: ignore[attr-defined]
+    (inspect, "getsourcefile"),
+    (linecache, "checkcache"),
+    (linecache, "updatecache"),
+)
+#: The kernel returns a whole status, so only Python knows whether a call depends on these.
+_STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns")
+#: The number of each kind of optional observation in a report.
+_OPTIONAL_KINDS: Final = {Kind.REMOVED: 100, Kind.CACHE: 10}
+#: No group has this many calls.
+_ALL_CALLS: Final = 2**31
+
+
+class SupervisedObserver(Reporter):
+    """The observer that uses ``swarm.functions.supervisor``."""
+
+    def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
+        super().__init__(code, view, in_place)
+        self._repeats = True
+        self._surroundings: Final = Surroundings(code, view, in_place)
+        self._ignored: Final[set[tuple[object, str]]] = set()
+        self._clearance: Clearance | None = None
+        self._is_divisible = True
+        self._supervision = Supervision()
+        #: The index of the call to which new observations belong, and that of each earlier one in this task.
+        self._call = 0
+        self._first_calls: Final[dict[tuple[Kind, str], int]] = {}
+        #: The inodes whose times the call has used, and those of the directories whose status its own code has.
+        self._timed: Final[set[int]] = set()
+        self._examined: Final[set[int]] = set()
+
+    @property
+    def is_stopped(self) -> bool:
+        return bool(self._supervisor.state.is_stopped)
+
+    def ignore(self, owner: object, name: str) -> None:
+        if (owner, name) not in self._ignored:
+            self._ignored.add((owner, name))
+            self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
+
+    def begin_task(self, clearance: Clearance | None, *, is_divisible: bool) -> None:
+        self._clearance = clearance
+        self._is_divisible = is_divisible
+        self._supervisor.begin_task(clearance)
+        self._update_temporary()
+
+    def select_call(self, index: int) -> None:
+        self._call = index if self._is_divisible else 0
+        self._supervisor.state.call = self._call
+
+    @contextlib.contextmanager
+    def watch_loading(self) -> Iterator[None]:
+        try:
+            self._supervisor.swap_role(Role.PROGRAM)
+            yield
+        finally:
+            self._supervisor.swap_role(Role.WORKER)
+            if refusal := self._supervisor.find_refusal():
+                refuse_import(refusal)
+            self._supervisor.check_stopped()  # the call may have caught the exception
+
+    @contextlib.contextmanager
+    def watch_imports(self) -> Iterator[None]:
+        state = self._supervisor.state
+        state.is_importing = True
+        try:
+            with self.watch_loading():
+                yield
+        finally:
+            state.is_importing = False
+            state.is_guarded = state.is_stopped  # a refused file may still have text in its buffer
+            self._update_temporary()
+            self._deliver(None)
+
+    def guard_imports(self) -> None:
+        self._supervisor.state.is_guarded = True
+
+    @contextlib.contextmanager
+    def watch_call(self, recorder: FileRecorder | None) -> Iterator[None]:
+        self._supervisor.begin_call()
+        try:
+            with self.watch_loading():
+                yield
+        finally:
+            self._deliver(recorder)
+
+    def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
+        self._call = 0
+        report = super().report(has_failed=has_failed, returned=returned)
+        calls = {encode_observation(*one): call for one, call in self._first_calls.items() if call}
+        self._first_calls.clear()
+        first_calls = {index: calls[one] for index, one in enumerate(report.observations) if one in calls}
+        supervision = replace(self._supervision, first_calls=first_calls)
+        if supervision.repeatable_from and not self._is_divisible:
+            supervision = replace(supervision, repeatable_from=_ALL_CALLS)
+        return replace(report, supervision=supervision)
+
+    @functools.cached_property
+    def _supervisor(self) -> Supervisor:
+        """The supervisor. It starts with the first task, so each of a keeper's forks has its own."""
+        supervisor = Supervisor(self._surroundings)
+        for owner, name in _CODE_SEARCHES:
+            self.ignore(owner, name)
+        self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
+        # Unless it is strict, its result is the same for a missing path.
+        self._assign_role(os.path, "realpath", lambda *_, strict=False, **__: Role.PROGRAM if strict else Role.WORKER)
+        if self._view is not None and self._view.layout.shared:
+            os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
+            for field in _STATUS_FIELDS:
+                self._watch_field(field)
+        return supervisor
+
+    def _watch_functions(self) -> list[Wrapper]:
+        return []
+
+    def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
+        findings, self._supervision = self._supervisor.end_task()
+        for kind, name, call in findings:
+            self._call = call
+            if kind is Kind.ALL_VARIABLES:
+                self._note_copier(name)
+            elif kind not in _OPTIONAL_KINDS:
+                self._add(kind, name)
+            if kind is Kind.MODULE:
+                self._remember(kind, name)
+        optional = []
+        for kind, limit in _OPTIONAL_KINDS.items():
+            optional += [encode_observation(kind, one.name) for one in findings if one.kind is kind][-limit:]
+        return optional
+
+    def _add(self, kind: Kind, name: str) -> None:
+        if (kind, name) not in self._seen:
+            self._first_calls[kind, name] = self._call
+        super()._add(kind, name)
+
+    def _doubt(self, kind: Kind, name: str) -> None:
+        if kind is Kind.VARIABLE:
+            is_set = os.fsencode(name) in posix.environ  # os.environ is watched
+            if is_set or not (self._clearance or Clearance()).may_have(name):
+                return
+        self._supervisor.doubt(kind, name)
+
+    def _update_temporary(self) -> None:
+        self._supervisor.set_temporary(os.fsdecode(posix.environ.get(b"TMPDIR") or b"/tmp"))
+
+    def _assign_role(self, owner: object, name: str, find_role: Callable[..., Role]) -> None:
+        """Give a thread a role while it runs a function, unless it is already doing the worker's own work."""
+        function = getattr(owner, name)
+
+        @functools.wraps(function)
+        def run_in_role(*args: Any, **kwargs: Any) -> Any:
+            earlier = self._supervisor.swap_role(Role.WORKER)
+            try:
+                if earlier != Role.WORKER:
+                    self._supervisor.swap_role(find_role(*args, **kwargs))
+                return function(*args, **kwargs)
+            except BaseException as exc:
+                hide_frame(exc)
+                raise
+            finally:
+                self._supervisor.swap_role(earlier)
+
+        setattr(owner, name, run_in_role)
+
+    def _find_importer_role(self, loader: SourceFileLoader, module: ModuleType) -> Role:
+        path = os.fsdecode(loader.path)
+        is_installed = is_library(path) or path.startswith(self._surroundings.libraries)
+        return Role.LIBRARY if is_installed and path not in self._own_files else Role.PROGRAM
+
+    def _watch_field(self, name: str) -> None:
+        field = getattr(os.stat_result, name)
+
+        def get_value(status: os.stat_result) -> Any:
+            if name != "st_mode" and self._supervisor.is_recording and find_inquirer().f_code.co_name != "path_stats":
+                self._timed.add(status.st_ino)
+            if stat.S_ISDIR(status[stat.ST_MODE]) and self._is_own(find_inquirer()):
+                self._examined.add(status.st_ino)
+            return field.__get__(status)
+
+        setattr(os.stat_result, name, property(get_value))
+
+    def _deliver(self, recorder: FileRecorder | None) -> None:
+        """Pass the shared paths that have been used to their recorder."""
+        view = self._view
+        if view is not None and view.layout.shared:
+            recorder = view.recorder
+        elif self._in_place is None:
+            return
+        uses, programs = self._supervisor.take_uses()
+        timed = _take_paths(self._timed, uses.operations)
+        if recorder is not None:
+            recorder.note_supervised(uses.operations, programs, timed)
+            if not uses.is_complete:
+                recorder.give_up()
+        if view is None:
+            return
+        directories = _take_paths(self._examined, uses.operations)
+        directories.update(path for operation, path in uses.operations if operation is Operation.SET_STATUS)
+        if self._is_in_call():
+            for path in filter(view.has_directory, directories):
+                self._add(Kind.ATTRIBUTES, self._shorten(path))
+        if uses.stray is not None:
+            view.stray.refuse(uses.stray)
+
+
+def _take_paths(inodes: set[int], operations: Collection[tuple[Operation, str]]) -> set[str]:
+    """Empty a set of inodes, and return the paths that may have had them."""
+    paths = set()
+    for _, path in operations if inodes else ():
+        try:
+            if os.lstat(path, dir_fd=UNOBSERVED).st_ino in inodes:
+                paths.add(path)
+        except OSError:  # the call may have moved it
+            paths.add(path)
+    inodes.clear()
+    return paths

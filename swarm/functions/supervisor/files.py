@@ -1,0 +1,283 @@
+"""The rules for the paths that calls use."""
+
+from __future__ import annotations
+
+import collections
+import glob
+import os
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from swarm.content.environment import TEMPORARY, Kind
+from swarm.functions.file_events import READING, Operation
+from swarm.functions.identities import identify_file, stamp_content
+from swarm.functions.spellings import has_other_spelling
+from swarm.functions.supervisor.record import Finding, Record, Refused
+from swarm.functions.supervisor.surroundings import Surroundings, Zone
+
+__all__: list[str] = []
+
+#: Beyond this, the missing files with one directory and suffix are reported as a pattern.
+_MAX_SIMILAR: Final = 25
+#: The number of the host's own files that a process names.
+_MAX_HOST_PATHS: Final = 10
+#: The limit on the shared paths that one call reads, and on the other paths that a process remembers.
+_MAX_PATHS: Final = 100_000
+_SHARED_LIBRARY: Final = re.compile(r"\.so(\.\d+)*$")
+#: These fail if the path exists.
+_EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY})
+
+
+class Event(NamedTuple):
+    """What is about to happen to a path that has no links.
+
+    Attributes:
+        creates: A missing path is created.
+        is_private: It is created as ``mkstemp`` and ``mkdtemp`` do: exclusively, and only for its owner.
+        is_library: A library is being imported.
+    """
+
+    operation: Operation
+    path: str
+    creates: bool = False
+    is_private: bool = False
+    is_library: bool = False
+
+
+class Uses(NamedTuple):
+    """What a call has done with shared paths, in order.
+
+    Attributes:
+        stray: An absolute path that it could not use, because the shared files are below a prefix.
+    """
+
+    operations: list[tuple[Operation, str]]
+    is_complete: bool
+    stray: str | None
+
+
+class _Created(NamedTuple):
+    call: int
+    is_scratch: bool
+
+
+class Files:
+    """The paths in a record.
+
+    Attributes:
+        appended: The user's files that guarded imports have opened for appending.
+    """
+
+    def __init__(self, surroundings: Surroundings, record: Record) -> None:
+        self.appended: Final[set[str]] = set()
+        self._surroundings: Final = surroundings
+        self._record: Final = record
+        self._uses: Final[dict[tuple[Operation, str], None]] = {}
+        self._stray: str | None = None
+        self._has_strayed = False
+        #: The paths that the task has missed, with the index of the call.
+        self._missed: Final[dict[str, int]] = {}
+        self._host_paths: Final[set[str]] = set()
+        #: The outermost of the paths that calls have created, and that the caller will not get.
+        self._created: Final[dict[str, _Created]] = {}
+        self._new: Final[set[str]] = set()
+        record.sources.append(self._iter_missed)
+
+    def note(self, event: Event) -> None:
+        """Add an event to the record, or raise ``Refused``."""
+        zone = self._surroundings.locate(event.path)
+        if zone is Zone.MACHINE:
+            return
+        if zone is Zone.SHARED:
+            self._note_shared(event)
+        elif not self._is_ignored(event):
+            self._note_unshared(event, zone)
+
+    def take_uses(self) -> Uses:
+        uses = Uses(list(self._uses), len(self._uses) < _MAX_PATHS and not self._has_strayed, self._stray)
+        self._uses.clear()
+        self._stray = None
+        return uses
+
+    def end_task(self) -> list[Finding]:
+        """Return what the task has left behind, and forget what it has missed."""
+        findings: list[Finding] = []
+        for path in self._new:
+            created = self._created[path]
+            if os.path.lexists(path):
+                findings += (Finding(*one, created.call) for one in self._describe_leftover(path, created))
+                continue
+            del self._created[path]
+            if os.path.dirname(path) == self._surroundings.temporary:
+                findings.append(Finding(Kind.REMOVED, os.path.basename(path), 0))
+        self._new.clear()
+        self._missed.clear()
+        return findings
+
+    def _is_ignored(self, event: Event) -> bool:
+        """Return whether an event concerns a scratch file, or a library's search for its own things."""
+        top = self._find_created(event.path)
+        if top is not None and self._created[top].is_scratch:
+            return True
+        if not event.is_library:
+            return False
+        return self._surroundings.is_hidden(event.path) or self._surroundings.is_installed(event.path)
+
+    def _note_shared(self, event: Event) -> None:
+        view = self._surroundings.view
+        is_change = event.operation not in READING
+        if view is None:
+            if self._is_ignored(event):
+                return
+            if is_change and _will_change(event):
+                if self._is_scratch(event):
+                    self._add_created(event)
+                    return
+                self._add_effect(event)
+        elif view.layout.ignores_spelling and not os.path.lexists(event.path) and has_other_spelling(event.path):
+            self._record.add(Kind.SPELLING, event.path)
+        if is_change or len(self._uses) < _MAX_PATHS:
+            self._uses[event.operation, event.path] = None
+
+    def _note_unshared(self, event: Event, zone: Zone) -> None:
+        path = event.path
+        exists = os.path.lexists(path)
+        is_change = event.operation not in READING
+        if zone is Zone.HOST and self._surroundings.is_stray(path):
+            self._has_strayed = True
+            if is_change or not exists:
+                self._stray = self._stray or path
+                raise Refused
+        if not exists:
+            self._note_missing(event)
+        elif event.operation is Operation.LIST:
+            self._note_listing(path, zone)
+        elif zone is Zone.HOST and event.operation is not Operation.TEST:
+            self._note_host_path(path)
+        if is_change and _will_change(event):
+            self._note_change(event, zone, exists=exists)
+
+    def _note_missing(self, event: Event) -> None:
+        directory = os.path.dirname(event.path)
+        if event.creates and not os.path.isdir(directory):
+            self._add_missed(f"{directory}/")
+        elif event.operation not in (Operation.REPLACE, Operation.APPEND, *_EXCLUSIVE) or not event.creates:
+            self._add_missed(event.path)
+
+    def _add_missed(self, path: str) -> None:
+        """Note a missing path. One that ends with a slash is the directory of a new file."""
+        if len(self._missed) >= _MAX_PATHS:
+            self._record.add(Kind.UNOBSERVED, "it missed too many paths")
+        elif not (_SHARED_LIBRARY.search(path) and self._surroundings.is_installed(path)):  # the loader tries many
+            self._missed.setdefault(path, self._record.state.call)
+
+    def _note_listing(self, path: str, zone: Zone) -> None:
+        surroundings = self._surroundings
+        if zone is Zone.HOST and surroundings.is_installed(path) and not path.startswith(surroundings.libraries):
+            return
+        if zone is Zone.HOST and not surroundings.is_sandbox:
+            self._record.add(Kind.HOST_PATH, f"{identify_file(path)}/{stamp_content(path)} {path}")
+        elif not (surroundings.is_hidden(path) and self._find_created(path)):
+            self._record.add(Kind.PATTERN, os.path.join(glob.escape(surroundings.shorten(path)), "*"))
+
+    def _note_host_path(self, path: str) -> None:
+        if len(self._host_paths) < _MAX_HOST_PATHS and not (path.startswith("/usr/") or self._find_created(path)):
+            self._host_paths.add(path)
+            is_compared = os.path.isfile(path) and not self._surroundings.is_sandbox
+            self._record.add(
+                Kind.HOST_PATH, f"{identify_file(path)}/{stamp_content(path) if is_compared else ''} {path}"
+            )
+
+    def _note_change(self, event: Event, zone: Zone, *, exists: bool) -> None:
+        path = event.path
+        directory = os.path.dirname(path)
+        if not os.access(path if exists else directory, os.W_OK) and not os.access(directory, os.W_OK):
+            if event.operation is not Operation.CONNECT:  # a database is then opened for reading
+                self._record.add(Kind.READ_ONLY, self._surroundings.shorten(path))
+            return
+        if zone is Zone.HOST or event.operation is Operation.MAKE_DIRECTORY or self._surroundings.is_hidden(path):
+            self._missed.pop(path, None)  # the test has only prepared for this
+            self._missed.pop(f"{path}/", None)
+        if top := self._find_created(path):
+            self._new.add(top)
+        elif zone is Zone.HOST and (exists or event.operation is Operation.APPEND):
+            # A new file can be abandoned, but this cannot. The caller may even see the same directory.
+            if not self._surroundings.is_hidden(path):
+                self._note_host_path(directory)
+                self._record.add(Kind.HOST_OUTPUT, f"{identify_file(directory)} {directory}")
+                self._add_effect(event)
+        elif not exists or self._surroundings.view is None:
+            self._add_created(event)
+
+    def _add_effect(self, event: Event) -> None:
+        if self._record.state.is_guarded and os.path.lexists(event.path):
+            if event.operation is Operation.APPEND:  # a module may only be opening a log
+                self.appended.add(event.path)
+            elif event.operation is not Operation.SET_STATUS and not self._surroundings.is_hidden(event.path):
+                self._record.protect(f"change {os.path.relpath(event.path)}")
+        self._record.add_effect(event.path)
+
+    def _is_scratch(self, event: Event) -> bool:
+        directory, name = os.path.split(event.path)
+        if not self._surroundings.is_temporary_directory(directory) or os.path.lexists(event.path):
+            return False
+        return event.is_private or event.is_library or name.startswith(".")
+
+    def _add_created(self, event: Event) -> None:
+        self._created[event.path] = _Created(self._record.state.call, self._is_scratch(event))
+        if not self._record.state.is_importing:  # the program has done the same on the caller
+            self._new.add(event.path)
+
+    def _find_created(self, path: str) -> str | None:
+        while self._created and path:
+            if path in self._created:
+                return path
+            path = path.rpartition("/")[0]
+        return None
+
+    def _describe_leftover(self, path: str, created: _Created) -> Iterator[tuple[Kind, str]]:
+        surroundings = self._surroundings
+        name = surroundings.shorten(path)
+        is_private = surroundings.locate(path) is Zone.PRIVATE
+        if created.is_scratch or (is_private and name.startswith(TEMPORARY)):
+            if not surroundings.is_sandbox:  # the caller knows a sandbox's directory for those
+                yield Kind.SCRATCH, f"{identify_file(path)} {path}"
+        elif "/." in name and (surroundings.is_hidden(path) or is_private):
+            return
+        elif not _has_file(path):
+            if os.path.isdir(path):
+                yield Kind.DIRECTORY, name
+        elif surroundings.view is None and surroundings.in_place is None:
+            yield Kind.WRITTEN, name
+        elif not is_private:  # a view finds the others
+            directory = os.path.dirname(path)
+            yield Kind.HOST_PATH, f"{identify_file(directory)} {directory}"
+            yield Kind.HOST_OUTPUT, f"{identify_file(directory)} {directory}"
+
+    def _iter_missed(self) -> Iterator[Finding]:
+        counts: collections.Counter[str] = collections.Counter()
+        for missed, call in self._missed.items():
+            path = missed.rstrip("/")
+            name = self._surroundings.shorten(path)
+            if self._surroundings.is_hidden(path):
+                yield Finding(Kind.CACHE, name, call)
+            if path != missed:
+                yield Finding(Kind.DESTINATION, name, call)
+            pattern = os.path.join(glob.escape(os.path.dirname(name)), f"*{os.path.splitext(name)[1]}")
+            counts[pattern] += 1
+            if counts[pattern] <= _MAX_SIMILAR:
+                yield Finding(Kind.PATH, name, call)
+            elif counts[pattern] == _MAX_SIMILAR + 1:
+                yield Finding(Kind.PATTERN, pattern, call)
+
+
+def _will_change(event: Event) -> bool:
+    """Return whether an operation that writes will find what it needs. Its outcome is not observed."""
+    if os.path.lexists(event.path):
+        return event.operation not in _EXCLUSIVE
+    return event.creates and os.path.isdir(os.path.dirname(event.path))
+
+
+def _has_file(top: str) -> bool:
+    return os.path.isfile(top) or any(names for _, _, names in os.walk(top))

@@ -1,0 +1,235 @@
+"""The supervisor's process, which decodes system calls and answers its client's requests."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import json
+import os
+import pickle
+import signal
+import struct
+import time
+from typing import Any, Final
+
+import msgspec
+
+from swarm.content.environment import Clearance, Kind, Supervision
+from swarm.functions.file_events import READING, WRITING_FLAGS, Operation, decode_flags
+from swarm.functions.supervisor.commands import Commands
+from swarm.functions.supervisor.files import Event, Files, Uses
+from swarm.functions.supervisor.memory import REQUEST_PREFIX, STOP_SIGNAL, Memory, Role
+from swarm.functions.supervisor.privileged import is_privileged, start_helper
+from swarm.functions.supervisor.record import Finding, Record, Refused
+from swarm.functions.supervisor.sockets import Sockets
+from swarm.functions.supervisor.surroundings import Surroundings
+from swarm.functions.supervisor.system_calls import WRITES, Operand
+from swarm.functions.supervisor.tracing import Stop, Tracer
+
+__all__: list[str] = []
+
+_AT_FDCWD: Final = -100
+#: The thread has been killed, or its arguments are invalid, so the system call will do nothing.
+_HARMLESS_ERRORS: Final = (errno.ESRCH, errno.EFAULT, errno.ENOENT)
+#: These lead to the files of whichever process uses them.
+_RELATIVE_TO_PROCESS: Final = ("/proc/", "/dev/fd/", "/dev/std")
+_CREATING: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE})
+#: These act on a link itself, and may change where other paths lead.
+_RELINKING: Final = frozenset({Operation.LINK, Operation.MOVE, Operation.REMOVE})
+_SIGNAL_INTERVAL_S: Final = 0.2
+#: Compiled code may try a refused operation for ever.
+_STOP_TIMEOUT_S: Final = 60.0
+
+
+class Server:
+    """The supervisor of a process."""
+
+    def __init__(self, pid: int, memory: Memory, surroundings: Surroundings) -> None:
+        self._tracer: Final = Tracer(pid)
+        self._pid: Final = pid
+        self._memory: Final = memory
+        self._surroundings: Final = surroundings
+        self._record: Final = Record(memory.state)
+        self._files: Final = Files(surroundings, self._record)
+        self._commands: Final = Commands(surroundings, self._record)
+        self._sockets: Final = Sockets(surroundings, self._record)
+        self._resolve_directory: Final = functools.lru_cache(10_000)(os.path.realpath)
+        self._stopped_at: float | None = None
+
+    def serve(self) -> None:
+        for thread in self._tracer.iter_stopped():
+            if self._pid not in self._tracer.threads:  # a call has left a daemon, which cannot lose its filter
+                continue
+            try:
+                self._handle(Stop(thread))
+            except Exception as exc:  # noqa: BLE001 -- the call goes on, but its record is incomplete
+                if getattr(exc, "errno", None) not in _HARMLESS_ERRORS:
+                    self._record.add(Kind.UNOBSERVED, f"a system call could not be examined ({exc})")
+            self._tracer.is_stepping = bool(self._files.appended) and self._memory.state.is_guarded
+
+    def begin_task(self, clearance: Any) -> None:
+        self._resolve_directory.cache_clear()
+        self._record.begin_task(msgspec.convert(clearance, Clearance | None))
+
+    def set_temporary(self, directory: str) -> None:
+        self._surroundings.temporary = os.path.realpath(directory)
+
+    def check_handles(self) -> None:
+        self._record.check_handles([self._pid, *self._list_descendants()])
+
+    def doubt(self, kind: str, name: str) -> None:
+        self._record.doubt(Kind(kind), name)
+
+    def get_refusal(self) -> tuple[str | None]:
+        return (self._record.refusal,)
+
+    def take_uses(self) -> tuple[Uses, list[str]]:
+        return self._files.take_uses(), self._commands.take_started()
+
+    def end_task(self) -> tuple[list[Finding], Supervision]:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        findings, supervision = self._record.take()
+        self._commands.end_task()
+        self._sockets.end_task()
+        return findings + self._files.end_task(), supervision
+
+    def _handle(self, stop: Stop) -> None:
+        try:
+            self._dispatch(stop)
+        except Refused:
+            stop.refuse()
+            if self._memory.state.is_stopped and self._stopped_at is None:
+                self._stopped_at = time.monotonic()
+                signal.signal(signal.SIGALRM, self._interrupt)
+                signal.setitimer(signal.ITIMER_REAL, _SIGNAL_INTERVAL_S, _SIGNAL_INTERVAL_S)
+                self._interrupt()
+
+    def _dispatch(self, stop: Stop) -> None:
+        call = stop.call
+        if call is None:
+            if stop.is_foreign:
+                self._note_unobserved("it ran a 32-bit program")
+            return
+        role = self._memory.roles[stop.thread]
+        if call.name == "statfs" and (text := stop.read_text(stop.arguments[0])).startswith(REQUEST_PREFIX):
+            self._answer(*json.loads(text.removeprefix(REQUEST_PREFIX)))
+        elif role != Role.WORKER:
+            self._note(stop, is_library=self._is_library(stop.thread, role))
+
+    def _is_library(self, thread: int, role: int) -> bool:
+        """Return whether a thread is importing a library, or belongs to a command that such an import has started."""
+        if role == Role.LIBRARY:
+            return True
+        return self._memory.roles[self._pid] == Role.LIBRARY and self._is_descendant(thread)
+
+    def _note(self, stop: Stop, *, is_library: bool) -> None:
+        call = stop.call
+        assert call is not None  # noqa: S101
+        if call.name == "ptrace":
+            self._record.add(Kind.UNOBSERVED, "it ran a debugger, which cannot attach to a supervised process")
+        elif not call.operands:
+            self._sockets.note(call.name, stop, is_library=is_library)
+        elif call not in WRITES:
+            for operand in call.operands:
+                self._note_operand(stop, call.name, operand, is_library=is_library)
+        elif (path := _read_path(stop, call.operands[0])) in self._files.appended:
+            self._record.protect(f"append to {os.path.relpath(path)}")
+
+    def _note_operand(self, stop: Stop, name: str, operand: Operand, *, is_library: bool) -> None:
+        path = _read_path(stop, operand)
+        if not path.startswith("/") or path.startswith(_RELATIVE_TO_PROCESS):
+            return
+        if is_library and path.startswith(self._surroundings.libraries):  # most events are of this kind
+            return
+        operation = operand.operation
+        if operation is Operation.RUN and os.access(path, os.X_OK):
+            self._note_start(stop, path, operand, is_library=is_library)
+        if operation in (Operation.RUN, Operation.TEST) and self._commands.note_search(path, is_library=is_library):
+            return
+        path = self._resolve(path, follows_link=not (operation in _RELINKING or name.startswith("rename")))
+        is_command = not is_library and self._is_descendant(stop.thread)
+        for event in _list_events(stop, name, operand, path, is_library=is_library):
+            if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
+                self._files.note(event)
+
+    def _note_start(self, stop: Stop, path: str, operand: Operand, *, is_library: bool) -> None:
+        assert operand.path is not None  # noqa: S101
+        if not is_library:
+            arguments, variables = map(stop.read_texts, stop.arguments[operand.path + 1 : operand.path + 3])
+            self._commands.note_start(stop.thread, path, arguments, variables)
+        if not self._surroundings.is_sandbox and is_privileged(path):
+            self._note_unobserved(f"it ran {path}, which has privileges")
+            if operand.path == 0:
+                stop.replace_first_argument(start_helper(path))
+
+    def _note_unobserved(self, reason: str) -> None:
+        self._record.add(Kind.UNOBSERVED, reason)
+        if not self._surroundings.is_isolated:
+            self._record.add_effect()
+
+    def _resolve(self, path: str, *, follows_link: bool) -> str:
+        """Return the same as ``os.path.realpath``, but examine each directory only once."""
+        directory, _, name = path.rpartition("/")
+        if not follows_link and not os.path.isfile(path):  # a directory, or a link to one, may be about to change
+            self._resolve_directory.cache_clear()
+        if name in ("", os.curdir, os.pardir) or (follows_link and os.path.islink(path)):
+            return os.path.realpath(path)
+        return f"{self._resolve_directory(f'{directory}/').rstrip('/')}/{name}"
+
+    def _answer(self, method: str, *arguments: object) -> None:
+        if (reply := getattr(self, method)(*arguments)) is not None:
+            data = pickle.dumps(reply)
+            self._memory.reply[: len(data)] = data
+
+    def _is_descendant(self, thread: int) -> bool:
+        return thread != self._pid and not os.access(f"/proc/{self._pid}/task/{thread}", os.F_OK)
+
+    def _list_descendants(self) -> list[int]:
+        return list(filter(self._is_descendant, self._tracer.threads))
+
+    def _interrupt(self, *_args: object) -> None:
+        """End a stopped call. Its process may have the results of earlier ones, so that is killed only at last."""
+        assert self._stopped_at is not None  # noqa: S101
+        is_overdue = time.monotonic() - self._stopped_at > _STOP_TIMEOUT_S
+        for pid in (self._pid, *self._list_descendants()):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, STOP_SIGNAL if pid == self._pid and not is_overdue else signal.SIGKILL)
+
+
+def _read_path(stop: Stop, operand: Operand) -> str:
+    """Return an operand's absolute path, or another text if it has none."""
+    path = ""
+    if operand.path is not None and (pointer := stop.arguments[operand.path]):
+        path = stop.read_text(pointer)
+    if path.startswith("/"):
+        return path
+    descriptor = _AT_FDCWD if operand.directory is None else stop.get_integer(operand.directory)
+    if not path and (descriptor == _AT_FDCWD or operand.operation is Operation.TEST):
+        return ""
+    base = os.readlink(
+        f"/proc/{stop.thread}/cwd" if descriptor == _AT_FDCWD else f"/proc/{stop.thread}/fd/{descriptor}"
+    )
+    if base.endswith(" (deleted)"):
+        return ""
+    return f"{base}/{path}" if path else base
+
+
+def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_library: bool) -> list[Event]:
+    flags, mode = stop.arguments[(operand.path or 0) + 1 :][:2]
+    if operand.operation is not None:
+        is_private = operand.operation is Operation.MAKE_DIRECTORY and not flags & 0o077  # this is its mode
+        return [Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)]
+    if name == "openat2":
+        flags, mode = struct.unpack("QQ", stop.read(flags, 16))
+    creates = bool(flags & os.O_CREAT)
+    if flags & (os.O_PATH | os.O_DIRECTORY) or not flags & (WRITING_FLAGS | os.O_CREAT):  # O_TMPFILE has the second
+        return [Event(Operation.READ, path, is_library=is_library)]
+    if creates and flags & WRITING_FLAGS == os.O_RDWR:  # as databases are opened
+        operations = [Operation.CONNECT]
+    else:
+        operations = list(decode_flags(flags))
+        if READING.issuperset(operations):
+            operations.append(Operation.CREATE)
+    is_private = bool(flags & os.O_EXCL) and not mode & 0o077
+    return [Event(operation, path, creates, is_private, is_library) for operation in reversed(operations)]
