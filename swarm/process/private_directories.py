@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.process import retention
-from swarm.process.locks import try_lock
+from swarm.process.locks import try_lock_path
 
 __all__: list[str] = []
 
@@ -40,8 +40,8 @@ def reserve_directory(command: str) -> Iterator[Path | None]:
         return
     prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
     for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
-        with (parent / f"{name}.lock").open("w") as lock:
-            if try_lock(lock):
+        with try_lock_path(parent / f"{name}.lock", "w") as is_locked:
+            if is_locked:
                 hint.write_text(name)
                 directory = parent / name
                 directory.with_suffix(_RUNS).write_text("".join(f"{run}\n" for run in _list_unfinished(directory)))
@@ -69,8 +69,10 @@ def delete_unneeded() -> None:
     with contextlib.suppress(OSError):
         parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
         for path in reversed(retention.sort_latest_first(parent.glob("root-*.lock"))):
-            with path.open("a") as lock:
-                if not _is_needed(path) and try_lock(lock):
+            if _is_needed(path):
+                continue
+            with try_lock_path(path, "a") as is_locked:
+                if is_locked:
                     shutil.rmtree(path.with_suffix(""), ignore_errors=True)
                     path.with_suffix(_SECRET).unlink(missing_ok=True)
         for hint in filter(retention.has_expired, parent.glob("command-*")):

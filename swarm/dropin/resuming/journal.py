@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import sys
@@ -24,6 +23,7 @@ from swarm.dropin.resuming.records import (
 )
 from swarm.pool.log import POOL_LOG
 from swarm.process import private_directories, retention
+from swarm.process.locks import lock_for_process
 from swarm.process.retention import UNFINISHED
 
 __all__: list[str] = []
@@ -151,7 +151,7 @@ class Journal:
         elif not is_resumed and _has_misplaced_option(ended, directory, arguments):
             POOL_LOG.warning("No results are reused, because --resume must come before the script's name.")
         self._descriptor = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o600)
-        fcntl.lockf(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # unlike flock, forks do not inherit it
+        lock_for_process(self._descriptor, path, os.F_TLOCK)
         self.path = path
         for old in same[1:]:
             _delete(old)
@@ -213,7 +213,7 @@ def _list_unlocked(paths: Iterable[Path]) -> list[Path]:
     journals = []
     for path in paths:
         with contextlib.suppress(OSError), path.open("rb") as file:
-            os.lockf(file.fileno(), os.F_TEST, 0)  # taking a lock could make a starting run lose its journal
+            lock_for_process(file.fileno(), path, os.F_TEST)  # taking it could make a starting run lose its journal
             journals.append(path)
     return retention.sort_latest_first(journals)
 
