@@ -42,6 +42,7 @@ from swarm.functions.children import MAX_IDLE_S
 from swarm.functions.presence import get_activity
 from swarm.functions.runtime import list_compiled_requirements
 from swarm.model import JobId
+from swarm.process.inventory import has_lost_files, record_files
 from swarm.process.platform import count_cores
 from swarm.process.retention import delete_tree
 from swarm.wire.preparations import PACKAGES, PYTHON
@@ -251,6 +252,8 @@ class Environments:
         plan = self._chosen[requester, plan.name]
         async with self._cache.open_workspace(plan.name) as workspace:
             marker = workspace.path / _MARKER_FILE
+            if plan.name not in self._built and marker.exists() and has_lost_files(workspace.path):
+                marker.unlink()
             while not marker.exists():
                 await self._wait_for_build(plan.name, functools.partial(self._build, plan), len(plan.requirements))
             if plan.name not in self._built:
@@ -355,6 +358,7 @@ class Environments:
             await trio.to_thread.run_sync(move_into, linked, venv)
             await trio.to_thread.run_sync(delete_tree, linked)
         (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
+        await trio.to_thread.run_sync(record_files, workspace.path)
         took_s = round(trio.current_time() - started_at, 1)
         log.info("environment_built", took_s=took_s, reused=len(plan.requirements) - len(missing))
 
@@ -393,13 +397,15 @@ class Environments:
         number = next(number for number in itertools.count() if not self._download_locks[number].locked())
         async with self._download_locks[number], self._cache.open_workspace(f"downloads{number or ''}") as downloads:
             command = [uv.find_uv_bin(), "pip", *arguments, f"--cache-dir={downloads.path}", *_INSTALL_OPTIONS]
-            if self._cache.measure_entries([downloads.path.name]) > MAX_DOWNLOADS_SHARE * self._cache.max_bytes:
+            is_large = self._cache.measure_entries([downloads.path.name]) > MAX_DOWNLOADS_SHARE * self._cache.max_bytes
+            if is_large or await trio.to_thread.run_sync(has_lost_files, downloads.path):  # uv would not notice
                 await downloads.clear()
             try:
                 exit_code, output = await self._run(command, downloads)
             except TaskFailed:
                 await downloads.clear()
                 raise
+            await trio.to_thread.run_sync(record_files, downloads.path)
         if exit_code:
             output = self._mask(output)
             detail = f"uv cannot install the code's packages for Python {python.version}: {' '.join(output.split())}"

@@ -27,6 +27,7 @@ from swarm.content.trees import measure_member
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Reason
+from swarm.process.inventory import has_lost_files, record_files
 from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.code.commands import MEASURE_STEP, build_error
 from swarm.worker.inputs.cache import InputCache, Workspace
@@ -59,6 +60,7 @@ class InstalledPackages:
     def __init__(self, cache: InputCache) -> None:
         self._cache: Final = cache
         self._locks: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
+        self._checked: Final[set[str]] = set()
 
     @contextlib.asynccontextmanager
     async def open(
@@ -82,10 +84,14 @@ class InstalledPackages:
             marker = workspace.path / _MARKER_FILE
             unpacked = Unpacked(installation, workspace.path / "tree")
             async with self._locks.setdefault(name, trio.Lock()):
+                if name not in self._checked and await trio.to_thread.run_sync(has_lost_files, workspace.path):
+                    marker.unlink(missing_ok=True)
+                self._checked.add(name)
                 if not marker.exists():
                     async with tools.open_input(archive, _ARCHIVE_NAME) as file:
                         await self._fill(workspace, file, unpacked)
                     marker.touch()
+                    await trio.to_thread.run_sync(record_files, workspace.path)
             yield unpacked
 
     async def _fill(self, workspace: Workspace, archive: Path, unpacked: Unpacked) -> None:
