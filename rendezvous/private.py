@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from rendezvous.working_copy import open_working_copy
 from swarm.dropin.hosts.hub import Hub
 from swarm.dropin.hosts.link import Socket
 from swarm.dropin.hosts.start import Program
@@ -27,7 +28,7 @@ __all__: list[str] = []
 
 #: After this time, a hub whose program has ended is killed.
 _STOP_TIMEOUT_S: Final = 20
-_DISK_HINT: Final = "It needs a disk with free space and file locks. To choose one, set XDG_STATE_HOME."
+_DISK_HINT: Final = "It needs a disk with free space. To choose one, set XDG_STATE_HOME."
 
 
 def run(program: Program) -> None:
@@ -39,15 +40,13 @@ async def _run(program: Program) -> None:
     ended = asyncio.Event()
     loop = asyncio.get_running_loop()
     program.ended.add_done_callback(lambda _: loop.call_soon_threadsafe(ended.set))
-    for number in (signal.SIGHUP, signal.SIGTERM):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-            loop.add_signal_handler(number, ended.set)
+    loop.add_signal_handler(signal.SIGTERM, ended.set)
     root = _Root(Path(program.directory))
     hub = Hub(program, root)
     connections = asyncio.create_task(hub.run())
     stop = asyncio.Event()
     with contextlib.ExitStack() as reservation:  # it ends with the program, so that its next run gets the same root
-        serving = asyncio.create_task(root.serve(program.command, reservation, hub, stop))
+        serving = asyncio.create_task(root.serve(program.command, reservation, hub, ended=ended, stop=stop))
         await ended.wait()
     signal.alarm(_STOP_TIMEOUT_S)
     connections.cancel()
@@ -66,7 +65,9 @@ class _Root:
         self._socket: Final = str(directory / "workers")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
 
-    async def serve(self, command: str, reservation: contextlib.ExitStack, hub: Hub, stop: asyncio.Event) -> None:
+    async def serve(
+        self, command: str, reservation: contextlib.ExitStack, hub: Hub, *, ended: asyncio.Event, stop: asyncio.Event
+    ) -> None:
         try:
             with contextlib.suppress(OSError):  # the root then lasts only as long as the hub's directory
                 self._data = reservation.enter_context(reserve_directory(command)) or self._data
@@ -75,7 +76,8 @@ class _Root:
             if not stop.is_set():
                 from rendezvous.private_root import serve_hub
 
-                await serve_hub(self._data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
+                async with open_working_copy(self._data, hub.messages.say_once, ended) as data:
+                    await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
             hub.messages.say(f"The root for --on has failed: {exc}", _DISK_HINT)
             if not self._api.done():
@@ -95,6 +97,11 @@ class _Root:
 
     def count_processes(self, label: str) -> int:
         return self._api.result().count_processes(label)
+
+    async def count_tasks(self) -> dict[str, tuple[int, int]]:
+        if not self._api.done() or self._api.exception():
+            return {}
+        return await self._api.result().count_tasks()
 
     def list_addresses(self, label: str) -> Sequence[str]:
         return self._api.result().list_addresses(label)

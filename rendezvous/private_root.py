@@ -66,6 +66,14 @@ class HostsApi:
             return 0
         return worker.facts.resources.cores
 
+    async def count_tasks(self) -> dict[str, tuple[int, int]]:
+        active = await self._server.ledger.read(lambda reader: reader.active_by_worker())
+        counts = {}
+        for worker in self._server.fleet.all():
+            for label in worker.facts.labels:
+                counts[label] = active.get(worker.ref, 0), worker.stats.tasks_done
+        return counts
+
     def list_addresses(self, label: str) -> list[str]:
         worker = self._find(label)
         addresses = () if worker is None or worker.hello is None else worker.hello.addrs

@@ -127,7 +127,6 @@ MOVED: Final = {
     "swarm.dropin.files.tracked": "swarm.dropin.receiving.file_summary",
     "swarm.dropin.fingerprints": "swarm.dropin.keys.fingerprints",
     "swarm.dropin.guest.bindings": "swarm.dropin.guest.hooks",
-    "swarm.dropin.hosts.commands": "swarm.dropin.hosts.shell",
     "swarm.dropin.hosts.root": "swarm.dropin.hosts.connection",
     "swarm.dropin.lanes.caches": "swarm.dropin.receiving.caches",
     "swarm.dropin.lanes.calls": "swarm.dropin.calls",

@@ -26,7 +26,7 @@ from swarm.dropin.names import name_function
 from swarm.dropin.options import Options
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_watch import watch_imports
-from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub
+from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub, warn_of_login_node
 from swarm.dropin.planning import Planner
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
@@ -360,6 +360,7 @@ class Core:
         except ConfigurationError:
             self._error = reason  # a later call would lack the globals that were refused
             raise
+        warn_of_login_node(self._pool.options)
         self.starts_here = True
         if not self.own.uses_loky:
             self.own.wake()

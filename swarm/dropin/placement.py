@@ -13,6 +13,7 @@ from swarm.api.login import has_login
 from swarm.dropin.hosts.client import HUBS, Hub, get_own_installation
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
+from swarm.formatting import shell
 
 __all__: list[str] = []
 
@@ -65,6 +66,15 @@ def open_hub(options: Options) -> Hub:
             HUBS[key] = Hub.start(options.places, command, installation, grants=options.grants, **paths)
             HUBS[key].variables = dict(os.environ)
     return HUBS[key]
+
+
+def warn_of_login_node(options: Options) -> None:
+    """Say how to avoid it if a pool is about to run on a cluster's login node."""
+    queued = [place for place in options.places if place.is_queued_here]
+    is_compute_node = "SLURMD_NODENAME" in os.environ
+    if queued and not is_compute_node:
+        command = shell.join([*queued[0].words, "python", *sys.orig_argv[1:]])
+        NOTICES.add(f"This machine is a login node. To run the whole program in a job instead, use:\n  {command}")
 
 
 def follow_earlier_run(placement: Placement, *, is_own: bool) -> Placement:

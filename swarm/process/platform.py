@@ -89,14 +89,19 @@ def read_allocated_memory(environment: Mapping[str, str]) -> int | None:
     return None
 
 
+def expand_slurm_counts(text: str) -> list[int]:
+    """Return the number for each node. ``2(x3),1`` describes four nodes."""
+    counts = []
+    for count, nodes in re.findall(r"(\d+)(?:\(x(\d+)\))?", text):
+        counts += [int(count)] * int(nodes or 1)
+    return counts
+
+
 def _count_slurm_tasks(environment: Mapping[str, str]) -> int:
-    """Return the number of tasks that ``srun`` has started on this node. ``2(x3),1`` describes four nodes."""
+    """Return the number of tasks that ``srun`` has started on this node."""
     node = _read_count(environment, "SLURM_NODEID")
-    for tasks, nodes in re.findall(r"(\d+)(?:\(x(\d+)\))?", environment.get("SLURM_STEP_TASKS_PER_NODE", "")):
-        node -= int(nodes or 1)
-        if node < 0:
-            return max(1, int(tasks))
-    return 1
+    tasks = expand_slurm_counts(environment.get("SLURM_STEP_TASKS_PER_NODE", ""))
+    return max(1, tasks[node]) if node < len(tasks) else 1
 
 
 def _read_count(environment: Mapping[str, str], name: str) -> int:

@@ -1,4 +1,4 @@
-"""``swarm python --on``. ``scripts/checks/hosts`` has further scenarios, with Slurm and failing networks."""
+"""``swarm python --on``. ``scripts/checks/hosts`` has further scenarios, such as failing networks."""
 
 import os
 import re
@@ -12,6 +12,7 @@ from tests.acceptance.harness import command, until
 from tests.acceptance.lab_hosts import open_lab
 from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.lab_hosts.scenarios import check_bare_hosts
+from tests.acceptance.lab_hosts.slurm_scenarios import check_batch_script
 from tests.package_index import write_files
 from tests.patience import TEST_TIMEOUT_S
 
@@ -48,6 +49,11 @@ def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(cal
 def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         check_bare_hosts(lab, tmp_path)
+
+
+def test_the_guides_batch_script_uses_every_node_of_a_slurm_job(tmp_path):
+    with open_lab(tmp_path / "lab") as lab:
+        check_batch_script(lab, tmp_path)
 
 
 ABSOLUTE = """

@@ -13,8 +13,9 @@ In the hub, which ``rendezvous.private`` starts:
 
 - ``hub``: the connections, and the answers to the program.
 - ``messages``: what the user reads.
-- ``connection``: the life of one place's worker, and its interface to the root.
-- ``shell``: the place's command, and the conversation with its shell.
+- ``lifecycle``: the decisions when to start, retry and release workers.
+- ``connection``: one run of a place's worker, and its interface to the root.
+- ``commands`` and ``shell``: the place's command, and the conversation with its shell.
 - ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.
 - ``archives`` and ``downloads``: what it lacks.
 - ``peers``: the exchange of large inputs between hosts.

@@ -41,6 +41,7 @@ _RECORDS_INTERVAL_S: Final = 0.1
 
 
 def main() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # a command on the hub's machine inherits its mask
     greeting = os.environ.pop("SWARM_GREETING")
     pipes = (os.dup(0), os.dup(1))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
@@ -98,6 +99,8 @@ class _Agent:
             options.append("--sandbox=off")
         else:
             variables["PATH"] = os.pathsep.join([os.path.dirname(settings["sandbox"]), *os.get_exec_path()])
+            if os.environ.get("SLURM_STEP_GPUS"):  # the user's own job has asked for them
+                options.append("--grant=gpu")
         command = [sys.executable, "-S", "-P", "-c", _WORKER.format(pid=os.getpid()), "-", *options]
         self._worker = await asyncio.create_subprocess_exec(
             *command, stdin=asyncio.subprocess.PIPE, env=variables, cwd=self._workspace

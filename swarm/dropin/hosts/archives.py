@@ -63,6 +63,10 @@ _SANDBOX_FILES: Final = re.compile(r"bin/bwrap|lib/libcap\.so.*")
 #: The minor versions of glibc for which uv knows a platform, and the older names of some.
 _UV_GLIBCS: Final = (17, 28, *range(31, 41))
 _LEGACY_PLATFORMS: Final = {5: "manylinux1", 12: "manylinux2010", 17: "manylinux2014"}
+#: uv's names for the builds of Python, where they differ from those of ``uname``.
+_UV_BUILDS: Final = {"armv7l-gnu": "armv7-gnueabihf", "ppc64le-gnu": "powerpc64le-gnu", "riscv64-gnu": "riscv64gc-gnu"}
+#: The processors for which uv can install packages from another machine.
+_UV_MACHINES: Final = ("aarch64", "riscv64", "x86_64")
 #: Python 3.14 has the first built in, and the second has no wheel for it. Its slower replacement needs the others.
 _BEFORE_3_14: Final = ("backports-zstd", "coincurve")
 _FROM_3_14: Final = (
@@ -85,9 +89,16 @@ class Platform(NamedTuple):
 
     @property
     def uv_name(self) -> str:
+        if self.machine == "riscv64":
+            return "riscv64-unknown-linux"
         if self.glibc is None:
             return f"{self.machine}-unknown-linux-musl"
         return f"{self.machine}-manylinux_2_{max(minor for minor in _UV_GLIBCS if minor <= max(17, self.glibc))}"
+
+    def list_markers(self, python: str) -> dict[str, str]:
+        """Return the values with which requirements are evaluated there."""
+        versions = dict.fromkeys(("python_version", "python_full_version", "implementation_version"), python)
+        return {**_HOST_MARKERS, **versions, "platform_machine": self.machine}
 
     def list_tags(self, python: str) -> set[tags.Tag]:
         """Return the tags of the wheels that work there with a version of Python."""
@@ -145,13 +156,13 @@ def describe_peer(python: str, platform: Platform) -> Archive | None:
 def _describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
     """Return some of this project's dependencies, in the versions that it has here."""
     installed = list_installed()
-    names = _add_new_requirements(names)
+    names = _add_new_requirements(names, platform.list_markers(python))
     versions = {name: installed[name].version for name in names if name in installed}
     write = functools.partial(_pack_packages, names, python, platform)
     return Archive(_name("packages", [names, versions, python, platform.uv_name]), title, write)
 
 
-def _add_new_requirements(names: Sequence[str]) -> list[str]:
+def _add_new_requirements(names: Sequence[str], markers: dict[str, str]) -> list[str]:
     """Add what the installed versions of some packages require beyond the lists, which are for the tested versions."""
     installed = list_installed()
     known = {*WORKER_PACKAGES, *PEER_PACKAGES, *_UNUSED_PACKAGES, *names}
@@ -161,7 +172,7 @@ def _add_new_requirements(names: Sequence[str]) -> list[str]:
         for text in re.findall(r"(?m)^Requires-Dist: ((?:(?!extra ==).)+)$", metadata):
             requirement = Requirement(text)
             required = normalize_name(requirement.name)
-            if required not in known and (requirement.marker is None or requirement.marker.evaluate(_HOST_MARKERS)):
+            if required not in known and (requirement.marker is None or requirement.marker.evaluate(markers)):
                 known.add(required)
                 found.append(required)
     return found
@@ -190,7 +201,8 @@ def _name(prefix: str, key: object) -> str:
 def _download_python(version: str, platform: Platform, path: Path) -> None:
     """Have uv download and verify the host's build, and pack what it has installed."""
     target = path.with_name("installed")
-    build = f"cpython-{version}-linux-{platform.machine}-{platform.libc}"
+    system = f"{platform.machine}-{platform.libc}"
+    build = f"cpython-{version}-linux-{_UV_BUILDS.get(system, system)}"
     arguments = ["python", "install", build, f"--install-dir={target}", "--no-bin"]
     _run_uv(arguments, purpose=f"download Python {version}", hint="install that version on the host")
     (installation,) = target.glob(f"cpython-{version}.*")
@@ -215,6 +227,9 @@ def _pack_packages(names: Sequence[str], python: str, platform: Platform, path: 
         else:
             requirements.append(f"{name}=={distribution.version}")
     target = path.with_name("installed")
+    if requirements and platform.machine not in _UV_MACHINES:
+        hint = "install task-swarm there, and run the program on that host"
+        raise HostError(f"uv cannot prepare the worker for its processor, {platform.machine}", hint=hint)
     if requirements:
         options = ("--no-deps", f"--python={sys.executable}", f"--python-version={python}", f"--target={target}")
         _run_uv(["pip", "install", *requirements, "--no-build", f"--python-platform={platform.uv_name}", *options])

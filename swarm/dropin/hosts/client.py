@@ -29,8 +29,7 @@ ESCAPED_PREFIX: Final = "SWARM_ESCAPED_"
 _BACKLOG: Final = 128
 _MAX_COMMAND_CHARS: Final = 10_000
 _MAIN: Final = "from swarm.dropin.hosts.start import run_hub; run_hub()"
-#: The shell exits at once, so a program that waits for its children does not wait for the hub. It also makes the hub
-#: and its commands ignore Ctrl-C, which the program may handle.
+#: The shell exits at once, so a program that waits for its children does not wait for the hub.
 _IN_BACKGROUND: Final = ("/bin/sh", "-c", '"$@" >/dev/null &', "sh")
 
 
@@ -94,7 +93,7 @@ class Hub:
     def start(
         cls, places: Sequence[Place], command: Sequence[str], installation: Installation, **options: Sequence[str]
     ) -> Hub:
-        """Start a hub that ends with this process.
+        """Start a hub that ends with this process. It has its own process group, which the terminal does not signal.
 
         Args:
             places: Where it starts workers.
@@ -103,15 +102,14 @@ class Hub:
             options: The other fields of ``swarm.dropin.hosts.start.Program``.
         """
         directory, listener = listen_privately("swarm-hub", SOCKET_FILE)
-        arguments = {"pid": os.getpid(), "directory": directory, "places": places, **options}
+        arguments = {"pid": os.getpid(), "group": os.getpgrp(), "directory": directory, "places": places, **options}
         arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
         try:
             listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
             source = listener_copy if listener.fileno() == LISTENER else listener.fileno()
             argv = [*_IN_BACKGROUND, *installation.build_command(_MAIN), json.dumps(arguments)]
-            pid = os.posix_spawn(
-                argv[0], argv, _escape_variables(), file_actions=[(os.POSIX_SPAWN_DUP2, source, LISTENER)]
-            )
+            actions = [(os.POSIX_SPAWN_DUP2, source, LISTENER)]
+            pid = os.posix_spawn(argv[0], argv, _escape_variables(), file_actions=actions, setpgroup=0)
             os.close(listener_copy)
         finally:
             listener.close()
@@ -120,18 +118,26 @@ class Hub:
         return cls(directory)
 
     def log_in(self, journal: str | None) -> dict[str, str]:
-        """Wait for the root, and return the variables that log in to it. Calls that run in place use the journal."""
+        """Wait for the root, and return the variables with which a new pool logs in. Calls in place use the journal."""
         login = self._request("log_in", journal=journal)
         self.result_key = login["result_key"]
         return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
 
     def check(self) -> Survey:
-        """Ask about the hosts. This also tells the hub that there are calls, so that it replaces lost workers.
+        """Ask about the hosts.
 
         Raises:
             ConfigurationError: No place is left.
         """
         return Survey(*self._request("check"))
+
+    def note_demand(self, pool: str, calls: int, *, has_state: bool) -> None:
+        """See ``swarm.dropin.hosts.lifecycle.Lifecycle``."""
+        self._request("note_demand", pool=pool, calls=calls, has_state=has_state)
+
+    def close_pool(self, pool: str) -> None:
+        with contextlib.suppress(ConfigurationError):
+            self._request("close_pool", pool=pool)
 
     def allow_wheels(self, wheels: Sequence[tuple[str, str, str]]) -> None:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""

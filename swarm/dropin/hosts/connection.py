@@ -1,4 +1,4 @@
-"""The life of one place's worker, and of those that replace it."""
+"""The runs of one place's worker. ``swarm.dropin.hosts.lifecycle`` decides when they start."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import enum
 import json
-import math
 import os
 import time
 from collections.abc import Sequence
@@ -15,13 +14,15 @@ from typing import Final, Protocol
 import attrs
 
 from swarm.content.signed_pickles import KEY_VARIABLE
+from swarm.dropin.hosts.commands import Command, classify_failure
 from swarm.dropin.hosts.effects import Effects
+from swarm.dropin.hosts.lifecycle import IDLE_S, MAX_ATTEMPTS, Failure, Lifecycle, Phase, Slot
 from swarm.dropin.hosts.link import Link, LinkLost, Socket
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
-from swarm.dropin.hosts.shell import HostError, Prompts, Shell, build_command
+from swarm.dropin.hosts.shell import HostError, Prompts, Shell
 from swarm.formatting.counts import number_of
 from swarm.privacy.variables import list_inheritable
 
@@ -30,11 +31,11 @@ __all__: list[str] = []
 #: A place that starts within this time is not reported as connecting or queued.
 _QUIET_S: Final = 2.0
 _CHECK_INTERVAL_S: Final = 0.1
-_MAX_RETRY_S: Final = 60.0
-#: A place is given up after this many workers without a result. Its time limit is probably too short for a call.
-_MAX_FRUITLESS: Final = 5
-#: A pool with unfinished calls makes a request about once a second.
-_DEMAND_S: Final = 5.0
+_HINTS: Final = {
+    Failure.NEEDS_TERMINAL: "Run it in the foreground, or make sure that ssh logs in without a question: accept the "
+    "host's key once, and use ssh-agent or ControlMaster.",
+    Failure.WRONG_PASSWORD: "It is not tried again until you restart the program.",
+}
 _SHOWN_LINES: Final = 4
 _IN_PLACE_NOTICE: Final = (
     "Calls run in place on hosts that share this directory and environment. They run as you, without a sandbox, and "
@@ -47,22 +48,25 @@ _NO_SANDBOX_NOTICE: Final = (
 
 
 class Root(Protocol):
-    """The hub's private root. A worker is identified by a label that only it has. The coroutines wait for the start."""
+    """The hub's private root. A worker is identified by a label that only it has."""
 
     #: The key for the hosts whose results are unpickled.
     result_key: str
 
     async def log_in(self, journal: str | None) -> dict[str, str]:
-        """Return the program's ``url``, ``key`` and ``result_key``, given its journal."""
+        """Wait for the start, and return the program's ``url``, ``key`` and ``result_key``, given its journal."""
 
     async def invite(self) -> str:
-        """Return a join link for one trusted worker."""
+        """Wait for the start, and return a join link for one trusted worker."""
 
     async def connect(self) -> Socket:
         """Open a connection to the routes for workers."""
 
     def count_processes(self, label: str) -> int:
         """Return the number of a worker's processes, or 0 if it has not joined."""
+
+    async def count_tasks(self) -> dict[str, tuple[int, int]]:
+        """Return the numbers of each worker's running and finished tasks, by its labels."""
 
     def list_addresses(self, label: str) -> Sequence[str]:
         """Return the multiaddrs of a worker's peer, if it has one."""
@@ -80,28 +84,8 @@ class State(enum.StrEnum):
     INSTALLING = "installing"
     WORKING = "working"
     LOST = "lost"
-    #: It will not be tried again.
+    RELEASED = "released"
     FAILED = "failed"
-
-
-class Demand:
-    """The signs that the program has calls for workers. An idle one must not keep submitting batch jobs."""
-
-    def __init__(self) -> None:
-        self._noted: Final = asyncio.Event()
-        self._noted_at = -math.inf
-
-    @property
-    def is_recent(self) -> bool:
-        return time.monotonic() - self._noted_at < _DEMAND_S
-
-    def note(self) -> None:
-        self._noted_at = time.monotonic()
-        self._noted.set()
-        self._noted.clear()
-
-    async def wait_for_next(self) -> None:
-        await self._noted.wait()
 
 
 @attrs.define(kw_only=True)
@@ -118,7 +102,6 @@ class Services:
     messages: Messages
     prompts: Prompts
     grants: Sequence[str]
-    demand: Demand = attrs.field(factory=Demand)
     journal: str | None = None
 
 
@@ -127,92 +110,95 @@ class Connection:
 
     Attributes:
         is_in_place: Whether its host shares the program's files. It is None until that is known.
+        label: The label of its latest worker.
     """
 
-    def __init__(self, place: Place, title: str, hub: Services) -> None:
+    def __init__(self, place: Place, command: Command, title: str, hub: Services) -> None:
         self.place: Final = place
-        self.state = State.CONNECTING
+        self.slot: Final = Slot(destination=command.destination, is_batch_job=command.is_batch_job)
+        self.label = ""
+        self._command: Final = command
         self.is_in_place: bool | None = None
         self._title: Final = title
         self._hub: Final = hub
         self._host = ""
-        self._has_worked = False
-        #: The last command has ended before its shell answered.
-        self._is_unreachable = False
-        #: The number of workers in a row that have finished no call, although the program had some.
-        self._fruitless = 0
+        self._last_message = ""
+        self._deadline: asyncio.Timeout | None = None
 
     @property
     def name(self) -> str:
         """The place, and the machine that its command has led to."""
-        is_obvious = not self._host or self._host.partition(".")[0] in self._title or " " not in self.place.text
+        is_obvious = (
+            not self._host
+            or self._host.partition(".")[0] in self._title
+            or self.place.words == ["ssh", self.place.text]
+        )
         return self._title if is_obvious else f"{self._host} ({self._title})"
 
-    async def run(self) -> None:
-        """Keep a worker running until this is cancelled, or until the place has failed."""
-        delay_s = 0.0
-        while await self._run_and_report():
-            has_failed = self._is_unreachable or self._fruitless > 1
-            delay_s = min(_MAX_RETRY_S, 2 * delay_s + 2) if has_failed else 0
-            await asyncio.sleep(delay_s)
-            await self._hub.demand.wait_for_next()
-
-    async def _run_and_report(self) -> bool:
-        """Run one worker, say why it has ended, and return whether to replace it."""
-        label = f"link:{os.urandom(8).hex()}"
-        effects = Effects(lambda: self._hub.journal)
-        was_unreachable = self._is_unreachable
+    async def run(self, lifecycle: Lifecycle) -> None:
+        """Run one worker, and say why it has ended."""
+        self.label = f"link:{os.urandom(8).hex()}"
         self._host = ""
-        error = await self._run_once(label, effects)
-        self._is_unreachable = not self._host
-        if not self._has_worked:
-            self._report(State.FAILED, str(error), error.hint)
-            return False
-        # The records omit a call that has only just started, and one whose result was on its way.
-        has_lost_calls = self.is_in_place and await self._hub.root.has_tasks(label)
-        if await self._hub.root.remove_worker(label):
-            self._fruitless = 0
-        elif self._host and self._hub.demand.is_recent:
-            self._fruitless += 1
-        is_final = self._fruitless == _MAX_FRUITLESS
-        if is_final:
-            self._report(State.FAILED, f"{_MAX_FRUITLESS} workers in a row finished no call: {error}", error.hint)
-        elif not (was_unreachable and self._is_unreachable):
+        effects = Effects(lambda: self._hub.journal)
+        error, failure = await self._run_command(effects)
+        phase = self.slot.phase
+        has_lost_calls = effects.has_unfinished and phase is not Phase.RELEASING  # a cancelled call never finishes
+        if self.slot.has_worked:
+            # The records omit a call that has only just started, and one whose result was on its way.
+            if self.is_in_place and await self._hub.root.has_tasks(self.label):
+                has_lost_calls = True
+            self.slot.finished = await self._hub.root.remove_worker(self.label)
+        lifecycle.note_end(self.slot, failure, has_reached_host=bool(self._host), now=time.monotonic())
+        if phase is Phase.RELEASING:
+            self._report(State.RELEASED, suffix=f" after {IDLE_S:.0f} s without calls")
+        elif self.slot.has_worked and self.slot.strikes >= MAX_ATTEMPTS:
+            self._report(State.FAILED, f"{MAX_ATTEMPTS} workers in a row finished no call: {error}", error.hint)
+        elif self.slot.has_failed:
+            self._report(State.FAILED, str(error), _HINTS.get(failure, error.hint))
+        elif self._host or self.slot.failures == 1:
             self._report(State.LOST, str(error), error.hint)
-        if has_lost_calls or effects.has_unfinished:
+        if has_lost_calls:
             self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
-        return not is_final
 
-    async def _run_once(self, label: str, effects: Effects) -> HostError:
+    def release(self) -> None:
+        if self._deadline is not None:
+            self._deadline.reschedule(0)
+
+    async def _run_command(self, effects: Effects) -> tuple[HostError, Failure]:
         """Run a worker, and return the reason why it has ended."""
+        prompts = self._hub.prompts
         try:
-            shell = await Shell.start(build_command(self.place), self._hub.prompts.variables)
+            shell = await Shell.start(self._command, prompts.variables, prompts.choose_group(self.place))
         except HostError as exc:
-            return exc
+            return exc, Failure.OTHER
         try:
             await self._wait_for_start(shell)
             plan = await self._prepare(shell)
-            await self._serve(shell, plan, label, effects)
-        except (HostError, LinkLost) as exc:
+            await self._serve(shell, plan, self.label, effects)
+        except HostError as exc:
             if str(exc):
-                return exc if isinstance(exc, HostError) else HostError(str(exc))
+                return exc, Failure.OTHER
+        except LinkLost as exc:
+            if str(exc):
+                return HostError(str(exc)), Failure.TRANSIENT
             await shell.wait_for_errors()
         finally:
             await shell.close()
-        return _read_error(shell)
+        return _read_error(shell), classify_failure("\n".join(shell.errors))
 
     async def _wait_for_start(self, shell: Shell) -> None:
         def report() -> None:
             if self.place.is_queued:
                 self._report(State.QUEUED, shell.errors[-1] if shell.errors else "")
-            elif self.state is not State.LOST and not self._hub.prompts.is_open():
+            elif self.slot.is_new and not self.slot.failures and not self._hub.prompts.is_open():
                 self._report(State.CONNECTING)
 
         timer = asyncio.get_running_loop().call_later(_QUIET_S, report)
         try:
-            await shell.wait_for_start()
+            await shell.wait_for_start(self.slot.note_login)
         finally:
             timer.cancel()
+        self.slot.note_login()
         self._host = shell.host
         shell.errors.clear()  # they are banners
 
@@ -250,8 +236,11 @@ class Connection:
         )
         admitting = asyncio.create_task(self._admit(link, plan, label))
         try:
-            await link.run()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as self._deadline:
+                    await link.run()
         finally:
+            self._deadline = None
             admitting.cancel()
             self._hub.peers.members.pop(label, None)
 
@@ -261,7 +250,7 @@ class Connection:
             self._hub.peers.members[label] = Member(link, plan.peer_archive)
         while not (processes := self._hub.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
-        self._has_worked = True
+        self.slot.note_joined(now=time.monotonic())
         mode = " in place" if plan.python is not None else ""
         self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")
         if plan.python is not None:
@@ -270,9 +259,11 @@ class Connection:
             self._hub.messages.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
 
     def _report(self, state: State, detail: str = "", hint: str | None = None, *, suffix: str = "") -> None:
-        self.state = state
         separator = " " if state is State.INSTALLING else ": "
-        self._hub.messages.say(f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}", hint)
+        message = f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}"
+        if message != self._last_message:  # each of a program's many pools may try a failed place
+            self._hub.messages.say(message, hint)
+        self._last_message = message
 
 
 def _read_error(shell: Shell) -> HostError:

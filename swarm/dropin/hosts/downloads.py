@@ -16,7 +16,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from swarm.code.indexes import Indexes
 from swarm.dropin.hosts.shell import HostError
-from swarm.dropin.hosts.workspace import remove_expired
+from swarm.dropin.hosts.workspace import UNWRITABLE_ERRNOS, remove_expired, use_cache
 from swarm.net.certificates import trust_certificates
 from swarm.process.xdg import get_xdg_home
 
@@ -31,7 +31,10 @@ def locate_cache() -> Path:
 
 def ensure_cached(name: str, write: Callable[[Path], object]) -> Path:
     """Return a file in the cache. If it is missing, ``write`` creates it at a temporary path."""
-    cache = locate_cache()
+    return use_cache(locate_cache(), lambda cache: _ensure_file(cache, name, write))
+
+
+def _ensure_file(cache: Path, name: str, write: Callable[[Path], object]) -> Path:
     path = cache / name
     if path.exists():
         path.touch()
@@ -64,6 +67,8 @@ def download(url: str, sha256: str, path: Path) -> None:
             file.seek(0)
             digest = hashlib.file_digest(file, "sha256").hexdigest()
     except (OSError, ValueError) as exc:
+        if isinstance(exc, OSError) and exc.errno in UNWRITABLE_ERRNOS:
+            raise
         raise HostError(f"this machine cannot download {plain_url}: {getattr(exc, 'reason', exc)}") from None
     if digest != sha256:
         raise HostError(f"the download of {plain_url} is incomplete, or has another hash than expected")

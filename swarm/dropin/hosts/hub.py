@@ -6,13 +6,17 @@ import asyncio
 import contextlib
 import functools
 import json
+import os
 import socket
+import time
 from pathlib import Path
 from typing import Any, Final
 
 from swarm.dropin.hosts.client import LISTENER, Survey
+from swarm.dropin.hosts.commands import build_commands
 from swarm.dropin.hosts.connection import Connection, Root, Services, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
+from swarm.dropin.hosts.lifecycle import Lifecycle, Phase, Slot
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
 from swarm.dropin.hosts.setup import Supplies
@@ -22,6 +26,7 @@ from swarm.errors import SwarmError
 
 __all__: list[str] = []
 
+_TICK_S: Final = 0.25
 _MAX_REQUEST_BYTES: Final = 50_000_000
 
 
@@ -30,7 +35,7 @@ class Hub:
 
     def __init__(self, program: Program, root: Root) -> None:
         supplies = Supplies(program.python, program.read, program.files, program.script_directory)
-        prompts = Prompts(Path(program.directory), supplies.installation)
+        prompts = Prompts(Path(program.directory), supplies.installation, program.group)
         self.messages: Final = Messages(prompts.is_open)
         self.peers: Final = Peers(root.list_addresses, supplies.build, self.messages.say_once)
         self._services: Final = Services(
@@ -41,11 +46,14 @@ class Hub:
             prompts=prompts,
             grants=program.grants,
         )
-        self._connections: Final[list[Connection]] = []
+        self._connections: Final[dict[Slot, Connection]] = {}
         for place in program.places:
-            for number in range(1, place.workers + 1):
-                title = place.text if place.workers == 1 else f"{place.text} #{number}"
-                self._connections.append(Connection(place, title, self._services))
+            commands = build_commands(place, os.environ)
+            for number, command in enumerate(commands, 1):
+                title = place.text if len(commands) == 1 else f"{place.text} #{number}"
+                connection = Connection(place, command, title, self._services)
+                self._connections[connection.slot] = connection
+        self._lifecycle: Final = Lifecycle(list(self._connections))
         #: The package and the URL of each allowed wheel, by its hash.
         self._wheels: Final[dict[str, tuple[str, str]]] = {}
 
@@ -55,9 +63,10 @@ class Hub:
         server = await asyncio.start_unix_server(self._serve, sock=listener, limit=_MAX_REQUEST_BYTES)
         with contextlib.closing(server):
             async with asyncio.TaskGroup() as group:
-                for connection in self._connections:
-                    group.create_task(self._supervise(connection))
-                await self.peers.run()
+                group.create_task(self.peers.run())
+                while True:
+                    await self._advance(group)
+                    await asyncio.sleep(_TICK_S)
 
     def list_wheels(self, package: str) -> dict[str, str]:
         """Return the names of a package's allowed wheels, by their hashes."""
@@ -75,12 +84,24 @@ class Hub:
             self.messages.say_once(f"The hosts lack a package, because {exc}")
             return None
 
+    async def _advance(self, group: asyncio.TaskGroup) -> None:
+        now = time.monotonic()
+        tasks = await self._services.root.count_tasks()
+        for slot, connection in self._connections.items():
+            if slot.phase is Phase.WORKING and connection.label in tasks:
+                slot.note_tasks(*tasks[connection.label], now=now)
+        for slot in self._lifecycle.release_idle(now=now):
+            self._connections[slot].release()
+        for slot in self._lifecycle.start_due(now=now, is_prompting=self._services.prompts.is_open()):
+            group.create_task(self._supervise(self._connections[slot]))
+
     async def _supervise(self, connection: Connection) -> None:
         try:
-            await connection.run()
+            await connection.run(self._lifecycle)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the other places continue
             self.messages.say(f"{connection.name}: {State.FAILED}: {exc!r}")
-        connection.state = State.FAILED
+            connection.slot.phase = Phase.FAILED
+            connection.slot.running = 0
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):  # the program was killed
@@ -95,19 +116,24 @@ class Hub:
     async def _answer(self, name: str, arguments: dict[str, Any]) -> object:
         """Answer the method of ``swarm.dropin.hosts.client.Hub`` with this name."""
         if name == "log_in":
+            self._lifecycle.open_pool()
             self._services.journal = arguments["journal"]
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
-        if name == "allow_wheels":
+        if name == "describe_losses":
+            return self.messages.summarize_losses()
+        if name == "note_demand":
+            self._lifecycle.note_demand(**arguments, now=time.monotonic())
+        elif name == "close_pool":
+            self._lifecycle.close_pool(**arguments)
+        elif name == "allow_wheels":
             for package, url, sha256 in arguments["wheels"]:
                 self._wheels[sha256] = package, url
-            return None
-        return self.messages.summarize_losses()
+        return None
 
     def _check(self) -> Survey:
-        self._services.demand.note()
-        remaining = [one for one in self._connections if one.state is not State.FAILED]
+        remaining = [one for one in self._connections.values() if not one.slot.has_failed]
         if not remaining:
             raise HostError("every place of --on has failed")
         known = [one for one in remaining if one.is_in_place is not None]

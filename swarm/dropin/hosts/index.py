@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from swarm.dropin.hosts.workspace import locate_cache
+from swarm.dropin.hosts.workspace import locate_cache, use_cache
+from swarm.process.inventory import has_lost_files, record_files
 
 __all__: list[str] = []
 
@@ -45,6 +46,7 @@ def install_archive(name: str, hub_url: str) -> Path:
         done = subprocess.run(["tar", "-xzof", "archive"], cwd=directory, capture_output=True, check=False)
         if done.returncode:
             raise OSError(os.fsdecode(done.stderr).partition("\n")[0])
+        record_files(directory / "files")
         return directory / "files"
 
     return _ensure_cached(name, unpack)
@@ -52,10 +54,15 @@ def install_archive(name: str, hub_url: str) -> Path:
 
 def _ensure_cached(name: str, create: Callable[[Path], Path]) -> Path:
     """Return an entry of the cache. If it is missing, one of the hosts with this home creates it in a new directory."""
-    path = locate_cache() / name
+    return use_cache(locate_cache(), lambda cache: _ensure_entry(cache / name, create))
+
+
+def _ensure_entry(path: Path, create: Callable[[Path], Path]) -> Path:
     with path.with_suffix(".lock").open("w") as lock:
         with contextlib.suppress(OSError):  # the file system has no locks, so each host creates it
             fcntl.flock(lock, fcntl.LOCK_EX)
+        if has_lost_files(path):
+            shutil.rmtree(path)
         if not path.exists():
             with tempfile.TemporaryDirectory(dir=path.parent) as temporary:
                 created = create(Path(temporary))

@@ -29,7 +29,7 @@ class Place(NamedTuple):
         """The command that starts ``sh`` when that is added."""
         import shlex
 
-        return shlex.split(self.text) if " " in self.text else ["ssh", self.text]
+        return shlex.split(self.text) if " " in self.text or self.text == "srun" else ["ssh", self.text]
 
     @property
     def programs(self) -> set[str]:
@@ -70,7 +70,8 @@ def _parse_place(text: str) -> Place:
     place = Place(rest.strip(), int(count)) if star and count.strip().isdecimal() else Place(text)
     if not place.text or place.text.startswith("-") or not place.workers:
         raise ConfigurationError(f"--on {text!r}: expected a host's name or a command", hint=_EXAMPLE)
-    if place.text in _SCHEDULERS:
+    is_own_allocation = place.text == "srun" and "SLURM_JOB_ID" in os.environ
+    if place.text in _SCHEDULERS and not is_own_allocation:
         hint = f"a command has a space, as in: --on '{place.text} -c8'"
         raise ConfigurationError(f"--on {text}: this would be taken for a host's name", hint=hint)
     if " " not in place.text and place.text.endswith(".py"):

@@ -17,17 +17,32 @@ from swarm.dropin.hosts.client import get_own_installation
 from swarm.dropin.hosts.shell import HostError, Shell
 from swarm.formatting.counts import list_names
 from swarm.formatting.sizes import format_bytes
+from swarm.process.inventory import COUNT_FILE
 
 __all__: list[str] = []
 
 _AGENT: Final = "from swarm.dropin.hosts.agent import main; main()"
 _DESCRIBE_SYSTEM: Final = "uname -sm; getconf GNU_LIBC_VERSION 2>/dev/null || ldd --version 2>&1 | head -n 1"
-#: Hosts that print the same name share a cache. A link is created atomically, also on a network file system.
-_OPEN_CACHE: Final = """(umask 077; mkdir -p "$cache") &&
-{ ln -s "$marker" "$cache/id" 2>/dev/null; readlink "$cache/id"; echo "$cache"; }"""
-#: Another program may unpack the same archive at the same time, so it appears with one rename.
-_UNPACK: Final = """mkdir "$part.d" && tar -xzof "$part" -C "$part.d" &&
-{{ mv -T "$part.d"/* "$cache/{name}" || [ -d "$cache/{name}" ]; }}; status=$?
+_HOME_CACHE: Final = '"${XDG_CACHE_HOME:-$HOME/.cache}/task-swarm/hosts"'
+_LOCAL_CACHES: Final = tuple(f'"{disk}/task-swarm-hosts-$(id -u)"' for disk in ("/var/tmp", "${TMPDIR:-/tmp}"))  # noqa: S108
+#: A home that had no room for the worker is not filled again by every run.
+_HAS_MOVED: Final = f'[ -z "$XDG_CACHE_HOME" ] && [ -O {_LOCAL_CACHES[0]} ]'
+#: Outside the home, another user may have created the directory.
+_CHECK_OWNER: Final = """[ "$(stat -c %u:%a "$cache")" = "$(id -u):700" ]"""
+#: The cache must allow programs. Hosts that print the same name share it. A link is created atomically, also on a
+#: network file system.
+_OPEN_CACHE: Final = """rm -f "$part" 2>/dev/null; cache={cache}; part=$cache/part-$marker
+export SWARM_HOST_CACHE="$cache"
+(umask 077; mkdir -p "$cache" && {check} && echo : | tee "$part" >/dev/null && chmod +x "$part" && "$part") &&
+rm "$part" && {{ ln -s "$marker" "$cache/id" 2>/dev/null; readlink "$cache/id"; echo "$cache"; }}"""
+#: These do the same as ``swarm.process.inventory``. Touching a directory postpones its expiry.
+_COUNT_FILES: Final = f"""count() {{ find "$1" -type f ! -name '*.pyc' ! -name {COUNT_FILE} 2>/dev/null | wc -l; }}
+is_whole() {{ [ "$(count "$1")" -ge "$(cat "$1/{COUNT_FILE}")" ] && touch "$1"; }} 2>/dev/null"""
+#: Another program may unpack the same archive at the same time, so it appears with one rename. A damaged directory may
+#: be in use, so it only gets the files that it lacks.
+_UNPACK: Final = f"""mkdir "$part.d" && tar -xzof "$part" -C "$part.d" && set -- "$part.d"/* &&
+count "$1" >"$1/{COUNT_FILE}" &&
+{{ mv -T "$1" "$cache/$one" 2>/dev/null || cp -an "$1/." "$cache/$one" || is_whole "$cache/$one"; }}; status=$?
 rm -rf "$part" "$part.d"; [ $status = 0 ]"""
 _CHECK_PYTHON: Final = """import ctypes, sqlite3, ssl, sys, venv, zlib
 assert sys.implementation.name == "cpython" and "%d.%d" % sys.version_info[:2] + sys.abiflags == sys.argv[1]
@@ -90,7 +105,8 @@ class Setup:
         self._shell: Final = shell
         self._supplies: Final = supplies
         self._on_installing: Final = on_installing
-        self._cache = ""
+        #: The directory of each installed archive, by its name.
+        self._paths: Final[dict[str, str]] = {}
 
     async def is_shared(self) -> bool:
         """Return whether the host sees the program's paths and environment."""
@@ -127,10 +143,10 @@ class Setup:
         interpreter = archives.describe_python(program.version, platform)
         await self._install([interpreter, *parts] if python is None else parts)
         if python is None:
-            python = await self._find_python(program.version, [f"{self._cache}/{interpreter.name}/bin/python3"])
+            python = await self._find_python(program.version, [f"{self._paths[interpreter.name]}/bin/python3"])
         if python is None:
-            hint = f"install Python {program.version} there, or set XDG_CACHE_HOME to a disk that allows programs"
-            raise HostError(f"the Python in {self._cache} does not start", hint=hint)
+            hint = f"install Python {program.version} there"
+            raise HostError(f"the Python in {self._paths[interpreter.name]} does not start", hint=hint)
         peer_archive = archives.describe_peer(program.version, platform)
         sandbox, problem = await self._find_sandbox(platform)
         return Plan(
@@ -167,46 +183,49 @@ class Setup:
         except HostError as exc:
             return None, f"it lacks bubblewrap, and {exc}"
         await self._install([archive], is_quiet=True)
-        path = f"{self._cache}/{archive.name}/bin/bwrap"
+        path = f"{self._paths[archive.name]}/bin/bwrap"
         status, _ = await self._shell.run(f"{shlex.quote(path)} {_CHECK_SANDBOX}")
         if status:
             return None, "it does not allow user namespaces"
         return path, ""
 
     def _build_command(self, python: str, parts: Sequence[Archive]) -> str:
-        path = [f"{self._cache}/{archive.name}" for archive in parts]
+        path = [self._paths[archive.name] for archive in parts]
         return shlex.join([python, "-I", "-S", "-c", f"import sys; sys.path += {path!a}; {_AGENT}"])
 
     async def _install(self, wanted: Sequence[Archive], *, is_quiet: bool = False) -> None:
-        status, output = await self._shell.run(_OPEN_CACHE)
+        """Put some archives in the first cache that can take them."""
+        status, _ = await self._shell.run(f"{_COUNT_FILES}\n{_HAS_MOVED}")
+        caches = [_HOME_CACHE, *_LOCAL_CACHES] if status else [*_LOCAL_CACHES, _HOME_CACHE]
+        errors = {}
+        for cache in caches:
+            status, errors[cache] = await self._fill_cache(cache, wanted, is_quiet=is_quiet)
+            if status == 0:
+                return
+        cause = errors[_HOME_CACHE].partition("\n")[0].rpartition(": ")[2]
+        hint = "free some space there, or choose another disk: --on 'ssh HOST env XDG_CACHE_HOME=DIRECTORY'"
+        raise HostError(f"cannot write to its cache or a temporary directory: {cause}", hint=hint)
+
+    async def _fill_cache(self, cache: str, wanted: Sequence[Archive], *, is_quiet: bool) -> tuple[int, str]:
+        """Return the status and the output of the step that has failed, if any."""
+        check = ":" if cache == _HOME_CACHE else _CHECK_OWNER
+        status, output = await self._shell.run(_OPEN_CACHE.format(cache=cache, check=check))
         if status:
-            raise _describe_write_error("its cache", output)
-        cache_id, _, self._cache = output.rpartition("\n")
+            return status, output
+        cache_id, _, directory = output.rpartition("\n")
+        self._paths.update({archive.name: f"{directory}/{archive.name}" for archive in wanted})
         async with self._supplies.locks[cache_id]:
-            # Touching a directory postpones its expiry.
-            test = '[ -d "$cache/$one" ] && touch "$cache/$one" || echo "$one"'
-            _, output = await self._shell.run(f"for one in {' '.join(one.name for one in wanted)}; do {test}; done")
+            names = " ".join(archive.name for archive in wanted)
+            _, output = await self._shell.run(f'for one in {names}; do is_whole "$cache/$one" || echo "$one"; done')
             missing = [archive for archive in wanted if archive.name in output.split()]
             paths = await asyncio.gather(*map(self._supplies.build, missing))
             if missing and not is_quiet:
                 titles = list(dict.fromkeys(archive.title for archive in missing))
                 self._on_installing(f"{list_names(titles)} ({format_bytes(sum(map(os.path.getsize, paths)))})")
             for archive, path in zip(missing, paths, strict=True):
-                await self._send(archive, path)
-
-    async def _send(self, archive: Archive, path: Path) -> None:
-        try:
-            await self._shell.send_file(path)
-        except HostError as exc:
-            if str(exc) or not self._shell.errors or not self._shell.errors[-1].startswith("head:"):
-                raise
-            raise _describe_write_error(self._cache, self._shell.errors[-1]) from None
-        status, output = await self._shell.run(_UNPACK.format(name=archive.name))
-        if status:
-            raise _describe_write_error(self._cache, output)
-
-
-def _describe_write_error(directory: str, output: str) -> HostError:
-    cause = output.partition("\n")[0].rpartition(": ")[2]
-    hint = "free some space there, or choose another disk: --on 'ssh HOST env XDG_CACHE_HOME=DIRECTORY'"
-    return HostError(f"cannot write to {directory}: {cause}", hint=hint)
+                status, output = await self._shell.send_file(path)
+                if status == 0:
+                    status, output = await self._shell.run(f"one={archive.name}; {_UNPACK}")
+                if status:
+                    break
+        return status, output

@@ -1,4 +1,4 @@
-"""The command that starts a host's shell, and the conversation with that shell before its agent starts.
+"""The conversation with a host's shell before its agent starts.
 
 The shell runs a loop that reads one request at a time. Programs read ahead from a pipe, so nothing is sent until the
 previous request has been answered. Each read has a time limit, so the shell also ends if the network is lost.
@@ -9,51 +9,49 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
-import getopt
 import os
 import shlex
+import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
+import psutil
+
+from swarm.dropin.hosts.askpass import is_in_foreground
 from swarm.dropin.hosts.client import PROMPT_FILE, Installation
-from swarm.dropin.hosts.link import PING_INTERVAL_S, Socket
+from swarm.dropin.hosts.commands import LOGGED_IN, READ_LIMIT_S, Command
+from swarm.dropin.hosts.link import PING_INTERVAL_S, LinkLost, Socket
 from swarm.dropin.hosts.places import Place
 from swarm.errors import SwarmError
 from swarm.process.locks import is_held
 
 __all__: list[str] = []
 
-_READ_LIMIT_S: Final = 45
 #: Unpacking on a network file system can be slow.
 _REQUEST_LIMIT_S: Final = 600.0
 #: The braces make the shell read all of this before it runs any, and never run a request that was cut off. Login
 #: scripts may print anything, so each answer ends with a line that has the marker, the shell's name and a status.
 _LOOP: Final = f"""{{
-cache=${{XDG_CACHE_HOME:-$HOME/.cache}}/task-swarm/hosts
-part=$cache/part-$marker
+part=
 name=$(uname -n):$$
 answer() {{ printf '\\n%s %s %s\\n' "$marker" "$name" "$1"; }}
-trap 'rm -rf "$part" "$part.d"' EXIT
+trap '[ -z "$part" ] || rm -rf "$part" "$part.d"' EXIT
 trap exit HUP PIPE TERM
 exec 3>&2
 answer 0
-while request=$(timeout {_READ_LIMIT_S} head -n 1) && [ -n "$request" ]; do
+while request=$(timeout {READ_LIMIT_S} head -n 1) && [ -n "$request" ]; do
     eval "$(printf %b "$request")" 2>&1
     answer $?
 done
 exit
 }}
 """
-#: A queued job reads no input, and sshd does not end a command whose client has gone. So on a login node, this filter
-#: precedes the scheduler's command. Until the job has started, it expects a line now and then, and otherwise ends the
-#: session's processes. ``read`` does not read ahead. The quoting is also valid in csh.
-QUEUE_GUARD: Final = (
-    rf"""sh -c 'while line=$(timeout {_READ_LIMIT_S} sh -c "IFS= read -r one && printf %s \"\$one\""); """
-    r"""do [ "$line" = waiting ] || printf "%s\n" "$line"; """
-    r"""case $line in *job-has-started*) exec cat;; esac; done; kill 0'"""
-)
+#: The shell must not run the rest of a piece as requests. tee reads it all even if it cannot write, and then returns 1.
+_RECEIVE: Final = """answer 0
+timeout {limit_s} sh -c 'trap "" XFSZ; head -c {size_bytes} | tee -a "$0" >/dev/null' "$part"
+case $? in 0) ;; 1) false;; *) exit;; esac"""
 #: A transfer starts with pieces that fit the time limit at 10 kB/s. They grow while they take less than ``_PIECE_S``.
 _FIRST_PIECE_BYTES: Final = 400_000
 _MAX_PIECE_BYTES: Final = 16_000_000
@@ -64,7 +62,6 @@ _MAX_LINE_BYTES: Final = 1_000_000
 #: The time that a command gets to exit after its input has closed, and then after SIGTERM.
 _EXIT_S: Final = 3.0
 _ASKPASS: Final = "from swarm.dropin.hosts.askpass import main; main()"
-_SSH_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 
 
 class HostError(SwarmError):
@@ -79,8 +76,8 @@ class Shell:
         errors: The last lines of the command's stderr.
     """
 
-    def __init__(self, process: asyncio.subprocess.Process, *, has_guard: bool) -> None:
-        self._has_guard: Final = has_guard
+    def __init__(self, process: asyncio.subprocess.Process, command: Command) -> None:
+        self._command: Final = command
         assert process.stdin is not None and process.stdout is not None  # noqa: S101, PT018
         self.pipes: Final[Socket] = (process.stdout, process.stdin)
         self.host = ""
@@ -92,26 +89,33 @@ class Shell:
         self._error_reader: Final = asyncio.create_task(self._read_errors())
 
     @classmethod
-    async def start(cls, command: Sequence[str], variables: Mapping[str, str]) -> Shell:
+    async def start(cls, command: Command, variables: Mapping[str, str], group: int | None = None) -> Shell:
+        """Start a command in a process group, which by default is the hub's."""
         pipe = asyncio.subprocess.PIPE
         try:
             process = await asyncio.create_subprocess_exec(
-                *command, stdin=pipe, stdout=pipe, stderr=pipe, env=variables, limit=_MAX_LINE_BYTES
+                *command.words,
+                process_group=group,
+                stdin=pipe,
+                stdout=pipe,
+                stderr=pipe,
+                env=variables,
+                limit=_MAX_LINE_BYTES,
             )
         except OSError as exc:
-            hint = None if command[0] == "ssh" else _COMMAND_HINT
-            raise HostError(f"cannot run {command[0]}: {exc.strerror}", hint=hint) from None
-        return cls(process, has_guard=QUEUE_GUARD in command)
+            hint = None if command.words[0] == "ssh" else _COMMAND_HINT
+            raise HostError(f"cannot run {command.words[0]}: {exc.strerror}", hint=hint) from None
+        return cls(process, command)
 
-    async def wait_for_start(self) -> None:
+    async def wait_for_start(self, on_login: Callable[[], None] = lambda: None) -> None:
         """Wait for the shell, for as long as its prompts or its scheduler's queue take."""
         self.pipes[1].write(f"marker={self._marker}; {_LOOP}".encode())
-        if not self._has_guard:
+        if not self._command.has_guard:
             await self._read_answer()
             return
         reassuring = asyncio.create_task(self._reassure_guard())
         try:
-            await self._read_answer()
+            await self._read_answer(on_login)
         finally:
             reassuring.cancel()
         await self.run(": job-has-started")
@@ -127,18 +131,20 @@ class Shell:
             await asyncio.sleep(PING_INTERVAL_S)
             await asyncio.shield(self._ping())  # its answer must be read
 
-    async def send_file(self, path: Path) -> None:
-        """Copy a file to ``$part``. After a failure, the shell must exit, or it would run the rest as requests."""
+    async def send_file(self, path: Path) -> tuple[int, str]:
+        """Copy a file to ``$part``, and return the status and the output."""
         size_bytes = _FIRST_PIECE_BYTES
         with path.open("rb") as file:
             while piece := file.read(size_bytes):
                 started_at = time.monotonic()
                 async with self._lock:
-                    await self._exchange(f'answer 0; timeout {_READ_LIMIT_S} head -c {len(piece)} >>"$part" || exit')
-                    self.pipes[1].write(piece)
-                    await self._read_answer()
+                    await self._exchange(_RECEIVE.format(size_bytes=len(piece), limit_s=READ_LIMIT_S))
+                    status, output = await self._send(piece, 2 * READ_LIMIT_S)
+                if status:
+                    return status, output
                 factor = 2 if time.monotonic() - started_at < _PIECE_S else 0.5
                 size_bytes = min(_MAX_PIECE_BYTES, max(_FIRST_PIECE_BYTES, int(size_bytes * factor)))
+        return 0, ""
 
     async def hand_over(self, command: str) -> None:
         """Replace the shell with a program, and wait until that has printed the lines in ``SWARM_GREETING``."""
@@ -147,14 +153,23 @@ class Shell:
     async def close(self) -> None:
         """End the command. One whose shell has not started would not notice that its input has closed."""
         self.pipes[1].close()
-        steps = [self._process.terminate, self._process.kill]
-        if self._name:
-            steps.insert(0, lambda: None)
-        for step in steps:
-            with contextlib.suppress(ProcessLookupError, TimeoutError):
-                step()
+        if self._name or self._command.has_guard:
+            with contextlib.suppress(TimeoutError, RuntimeError):  # a ping may still be reading
+                await asyncio.wait_for(self.pipes[0].read(), _EXIT_S)
+        if self._command.destination and self.pipes[0].at_eof():
+            return  # ssh exits by itself. With ControlMaster, it may still carry other workers' sessions.
+        processes = []
+        with contextlib.suppress(psutil.Error):
+            if self._process.returncode is None:
+                processes.append(psutil.Process(self._process.pid))
+                if self._command.destination:  # the connection to a jump host would remain while the network is down
+                    processes += processes[0].children(recursive=True)
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            for process in processes:
+                with contextlib.suppress(psutil.Error):
+                    process.send_signal(number)
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._process.wait(), _EXIT_S)
-                break
         self._error_reader.cancel()
 
     async def wait_for_errors(self) -> None:
@@ -167,25 +182,31 @@ class Shell:
             await asyncio.sleep(PING_INTERVAL_S)
 
     async def _ping(self) -> None:
-        with contextlib.suppress(HostError):  # the next request fails too
+        with contextlib.suppress(HostError, LinkLost):  # the next request fails too
             if not self._lock.locked():
                 await self.run(":")
 
     async def _exchange(self, script: str) -> tuple[int, str]:
         request = f"{{ {script}\n}}".replace("\\", "\\\\").replace("\n", "\\n")
-        self.pipes[1].write(os.fsencode(request) + b"\n")
-        try:
-            return await asyncio.wait_for(self._read_answer(), _REQUEST_LIMIT_S)
-        except TimeoutError:
-            raise HostError("its shell has stopped answering") from None
+        return await self._send(os.fsencode(request) + b"\n", _REQUEST_LIMIT_S)
 
-    async def _read_answer(self) -> tuple[int, str]:
+    async def _send(self, data: bytes, limit_s: float) -> tuple[int, str]:
+        self.pipes[1].write(data)
+        try:
+            async with asyncio.timeout(limit_s):
+                return await self._read_answer()
+        except TimeoutError:
+            raise LinkLost("its shell has stopped answering") from None
+
+    async def _read_answer(self, on_login: Callable[[], None] = lambda: None) -> tuple[int, str]:
         lines: collections.deque[str] = collections.deque(maxlen=_KEPT_LINES)
         while line := await _read_line(self.pipes[0]):
             words = line.split()
             if line.endswith("\r\n") and self._marker in line:
                 raise HostError("the command has a terminal, which would garble data", hint="omit -t or --pty")
-            if len(words) != 3 or words[0] != self._marker or not words[2].isdecimal():
+            if LOGGED_IN in line:
+                on_login()
+            elif len(words) != 3 or words[0] != self._marker or not words[2].isdecimal():
                 lines.append(line)
             elif self._name in ("", words[1]):
                 self._name = words[1]
@@ -215,36 +236,20 @@ async def _read_line(reader: asyncio.StreamReader) -> str:
         return ""
 
 
-def build_command(place: Place) -> list[str]:
-    program, *arguments = place.words
-    if os.path.basename(program) != "ssh":
-        return [os.path.expanduser(program), *arguments, "sh"]
-    remote = _find_remote_command(arguments)
-    if not (place.is_queued and remote):
-        return [program, "-T", *arguments, "sh"]
-    return [program, "-T", *arguments[: -len(remote)], QUEUE_GUARD, "|", "(", *remote, "sh", ";", "kill", "0", ")"]
-
-
-def _find_remote_command(arguments: list[str]) -> list[str]:
-    """Return the arguments of ``ssh`` that follow the destination and the options on both sides of it."""
-    try:
-        _, rest = getopt.getopt(arguments, _SSH_OPTIONS)
-        return getopt.getopt(rest[1:], _SSH_OPTIONS)[1]
-    except getopt.GetoptError:  # ssh reports it, unless it is a later version's option
-        return []
-
-
 class Prompts:
-    """The prompts of ``ssh``, which go through ``askpass`` if there is a terminal.
+    """The prompts of ``ssh``, which go through ``askpass``. ``group`` is the program's process group.
 
     Attributes:
         variables: The environment of the places' commands.
     """
 
-    def __init__(self, directory: Path, installation: Installation) -> None:
+    def __init__(self, directory: Path, installation: Installation, group: int) -> None:
+        self._group: Final = group
         self.variables: Final = dict(os.environ)
         self._lock_file: Final = directory / PROMPT_FILE
-        if not _has_terminal() or os.environ.get("SSH_ASKPASS_REQUIRE"):  # the user may have chosen how to answer
+        has_display = "DISPLAY" in os.environ or "WAYLAND_DISPLAY" in os.environ
+        has_dialog = has_display and not _has_terminal()
+        if has_dialog or os.environ.get("SSH_ASKPASS_REQUIRE"):  # the user may have chosen how to answer
             return
         self._lock_file.touch()
         program = directory / "askpass"  # the variable cannot have arguments
@@ -253,6 +258,12 @@ class Prompts:
         program.chmod(0o700)
         if os.access(program, os.X_OK):
             self.variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+
+    def choose_group(self, place: Place) -> int | None:
+        """Return the program's process group if a place's command should join it, so that it can prompt."""
+        if place.is_queued_here:
+            return None  # srun handles the terminal's signals even if they are ignored and blocked
+        return self._group if is_in_foreground(self._group) else None
 
     def is_open(self) -> bool:
         """Return whether a prompt is waiting for its answer."""

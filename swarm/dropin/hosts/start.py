@@ -8,6 +8,7 @@ import os
 import pkgutil
 import select
 import shutil
+import signal
 import sys
 import threading
 from concurrent.futures import Future
@@ -19,6 +20,14 @@ from swarm.process.fast_import import configure_process
 
 __all__: list[str] = []
 
+_TERMINAL_SIGNALS: Final = (
+    signal.SIGHUP,
+    signal.SIGINT,
+    signal.SIGQUIT,
+    signal.SIGTSTP,
+    signal.SIGTTIN,
+    signal.SIGTTOU,
+)
 _STDERR: Final = 2
 _CHECK_INTERVAL_S: Final = 0.1
 
@@ -28,6 +37,7 @@ class Program(NamedTuple):
 
     Attributes:
         directory: The hub's own directory, which is removed when the program ends.
+        group: The program's process group, to which the hub does not belong.
         python: The program's interpreter.
         command: Its working directory and arguments.
         script_directory: The directory from which it imports its own modules.
@@ -37,6 +47,7 @@ class Program(NamedTuple):
 
     places: list[Place]
     directory: str
+    group: int
     python: str
     command: str
     script_directory: str
@@ -47,6 +58,10 @@ class Program(NamedTuple):
 
 
 def run_hub() -> None:
+    # The commands inherit both settings. A shell may unblock signals, and ssh may handle ignored ones.
+    signal.pthread_sigmask(signal.SIG_BLOCK, _TERMINAL_SIGNALS)
+    for number in _TERMINAL_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
     arguments = json.loads(sys.argv[1])
     for name in list(os.environ):
         if name.startswith(ESCAPED_PREFIX):

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import os
 import socket
-import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-from swarm.process.locks import try_lock
+from swarm.process.disks import open_local_directory
+from swarm.process.locks import is_held, try_lock
 from swarm.process.retention import delete_tree, has_expired
 from swarm.process.xdg import get_xdg_home
 
@@ -19,20 +20,32 @@ __all__: list[str] = []
 
 #: An entry of a cache is removed once it has not been used for this long.
 EXPIRY_S: Final = 30 * 24 * 3600
+UNWRITABLE_ERRNOS: Final = (errno.EACCES, errno.EDQUOT, errno.ENOSPC, errno.EROFS)
 #: These are in a worker's data directory: its inputs and environments, and the file by which it knows the directory.
 _KEPT_NAMES: Final = ("inputs", "lock")
-_MIN_FREE_BYTES: Final = 100_000_000
 
 
 def locate_cache() -> Path:
-    """Return the cache in the home directory, which hosts may share. ``swarm.dropin.hosts.shell`` also names it."""
-    return get_xdg_home("cache") / "task-swarm" / "hosts"
+    """Return the cache that ``swarm.dropin.hosts.setup`` has chosen. Hosts may share it."""
+    return Path(os.environ.get("SWARM_HOST_CACHE") or get_xdg_home("cache") / "task-swarm" / "hosts")
+
+
+def use_cache(cache: Path, ensure: Callable[[Path], Path]) -> Path:
+    """Return the entry that ``ensure`` finds or creates in a cache, or on a local disk if it cannot write there."""
+    try:
+        return ensure(cache)
+    except OSError as exc:
+        if exc.errno not in UNWRITABLE_ERRNOS:
+            raise
+    fallback = open_local_directory("downloads", runs_programs=True)
+    remove_expired(fallback)
+    return ensure(fallback)
 
 
 def remove_expired(directory: Path) -> None:
     with contextlib.suppress(OSError):
         for path in directory.iterdir():
-            if has_expired(path, EXPIRY_S):
+            if has_expired(path, EXPIRY_S) and not is_held(path / "held"):
                 _remove(path)
 
 
@@ -57,16 +70,8 @@ def open_workspace() -> Iterator[Path]:
 
 
 def _choose_parent() -> Path:
-    for directory in filter(None, (os.environ.get("TMPDIR"), "/var/tmp", "/tmp")):  # noqa: S108 -- it is checked
-        path = Path(directory, f"task-swarm-workers-{os.getuid()}")
-        with contextlib.suppress(OSError):
-            disk = os.statvfs(directory)
-            if disk.f_flag & os.ST_NOEXEC or disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES:
-                continue
-            path.mkdir(mode=0o700, exist_ok=True)
-            status = path.lstat()  # another user may have created it
-            if stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid() and not status.st_mode & 0o077:
-                return path.resolve()
+    with contextlib.suppress(OSError):
+        return open_local_directory("workers", runs_programs=True)
     path = locate_cache() / "workers"
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.touch()

@@ -59,12 +59,14 @@ class OwnHosts(OtherMachines):
         # The hub needs the calls' records even without a journal.
         self.witness = witness or (os.fsencode(os.devnull), time.time_ns(), False)
         self._hub: Final = open_hub(pool.options)
+        self._id: Final = os.urandom(8).hex()
         self._exported = self._hub.variables
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
         self._environment = self._hub.log_in(self._journal)
         self.result_key = self._hub.result_key
         self._check_room()
+        resources.callback(self._hub.close_pool, self._id)
         return super().connect(resources)
 
     def pickle_variables(self) -> bytes:
@@ -78,7 +80,10 @@ class OwnHosts(OtherMachines):
         return super().wait_for_processes(run)
 
     def keep_in_place(self, reason: Exception) -> bool:
-        if self.is_in_place or self._run is None or not self._count(self._run, [IN_PLACE_LABEL]).workers:
+        if self.is_in_place or self._run is None:
+            return False
+        self._wait_for_workers(self._run)  # they may have been released
+        if not self._count(self._run, [IN_PLACE_LABEL]).workers:
             return False
         NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n\t{reason}")
         self._use_only_in_place()
@@ -89,6 +94,9 @@ class OwnHosts(OtherMachines):
             self.is_in_place = True
             self._labels = (*self._labels, IN_PLACE_LABEL)
             self._code = None
+
+    def note_demand(self, calls: int) -> None:
+        self._hub.note_demand(self._id, min(calls, self.max_running or calls), has_state=self.has_state)
 
     def recount(self, run: Run) -> None:
         self._hub.check()
@@ -126,6 +134,7 @@ class OwnHosts(OtherMachines):
     def _wait_for_workers(self, run: Run) -> KindSupport:
         while not (support := self._count(run, self._labels)).workers:
             self._hub.check()
+            self.note_demand(1)
             run.closed.sleep(_CHECK_INTERVAL_S)
         return support
 
@@ -137,6 +146,7 @@ class OwnHosts(OtherMachines):
         return attrs.evolve(project, layout=layout)
 
     def _prepare(self, run: Run, project: Project) -> Project:
+        self._wait_for_workers(run)  # they may have been released
         releases = project.dependencies.releases
         self._hub.allow_wheels([(one.name, wheel.url, wheel.sha256) for one in releases for wheel in one.wheels])
         return super()._prepare(run, project)

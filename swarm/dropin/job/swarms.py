@@ -101,6 +101,7 @@ class OtherMachines(SharedSwarm):
         is_in_place: Only workers that use the program's own files and environment get its tasks.
         is_full: The root may store nothing more, so further calls run on the own lane.
         lacks_python: The workers have found out that they cannot download this version of Python.
+        has_state: Later calls may need what earlier ones have left in their processes.
     """
 
     __module__ = _RELEASED_MODULE
@@ -112,6 +113,7 @@ class OtherMachines(SharedSwarm):
     round_trip_s = math.inf
     is_full = False
     lacks_python = False
+    has_state = False
     is_drop_in = True
     variables: Variables
     _changes: VariableChanges
@@ -281,6 +283,9 @@ class OtherMachines(SharedSwarm):
                 "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
         return support
+
+    def note_demand(self, calls: int) -> None:
+        """Report the number of calls that workers could be running. A standing swarm has no use for it."""
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)

@@ -205,6 +205,8 @@ class JobLane(Lane):
 
     def poll(self, finished: int, submitted: int) -> None:
         self._cancel_abandoned()
+        if isinstance(self._swarm, OtherMachines):
+            self._swarm.note_demand(submitted - finished if self._running or self._samples else 0)
         if finished < submitted:
             with self._lock:
                 keys = {call.map_key for group in self._running for call in group.calls}

@@ -21,6 +21,7 @@ from swarm.dropin.guest.layers import import_submodule, set_global
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.keys.inheritance import list_seeded
 from swarm.dropin.names import name_function, unwrap_partial
+from swarm.dropin.pickles.call_settings import list_settings
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import OPTIONS, Variable, list_module_uses
@@ -155,10 +156,19 @@ class Imitation:
                         f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed."
                     )
             self._check_views(effects)
+            self._swarm.has_state |= self._leaves_state(function, effects)
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
             self._check_options(initializer)
+
+    def _leaves_state(self, function: object, effects: Effects) -> bool:
+        processes = self._pool.processes
+        if not self._pool.options.places:
+            return False
+        if processes.initializer is not None or processes.max_workers == 1:
+            return True
+        return bool(effects.assigned or effects.changed or effects.seeded or any(list_settings(function, effects)))
 
     def _check_single_process(self, function: object, initializer: Effects, unseeded: list[str]) -> None:
         reachable = {one for one in self._state.values.values() if type(one) is FunctionType}

@@ -7,15 +7,20 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from tests.acceptance.harness import PROJECT, command
+from tests.acceptance.harness import PROJECT, command, until
 from tests.acceptance.lab_hosts.lab import Lab
+from tests.acceptance.lab_hosts.mirror import make_python_mirror
 from tests.patience import TEST_TIMEOUT_S
 from tests.terminal import Terminal
 
 PROGRAMS = PROJECT / "tests/acceptance/programs/hosts"
+#: Two hosts install Python and scikit-learn, perhaps on one busy machine.
+INSTALLATION_S = 600
+FILES = ("--read", "data", "--files", "out")
 
 
 class Caller:
@@ -44,10 +49,14 @@ class Caller:
         shutil.rmtree(self.directory / "out", ignore_errors=True)
         return files
 
+    def start(self, *arguments: str) -> contextlib.AbstractContextManager[Terminal]:
+        """Run ``swarm python``."""
+        return self.open_terminal(*command("swarm"), "python", *arguments)
+
     @contextlib.contextmanager
-    def start(self, *arguments: str) -> Iterator[Terminal]:
-        """Run ``swarm python`` in a terminal of its own, which it can use for prompts."""
-        argv = ["setsid", "--ctty", "env", f"--chdir={self.directory}", *command("swarm"), "python", *arguments]
+    def open_terminal(self, *words: str) -> Iterator[Terminal]:
+        """Run a command in a terminal of its own, which it can use for prompts."""
+        argv = ["setsid", "--ctty", "env", f"--chdir={self.directory}", *words]
         with Terminal(argv, {**self.variables, "PYTHONPATH": ""}) as terminal:
             try:
                 yield terminal
@@ -65,3 +74,18 @@ class Caller:
 
 def list_leftovers(lab: Lab) -> list[str]:
     return [f"{host.name}: {line}" for host in lab.hosts.values() for _, line in host.list_processes()]
+
+
+def open_caller(lab: Lab, directory: Path, **options: int) -> Caller:
+    return Caller(directory, {**lab.variables, **make_python_mirror()}, **options)
+
+
+def list_shared(caller: Caller) -> list[str | Path]:
+    """Return what a host must see to run calls in place."""
+    return [caller.directory, PROJECT, sys.prefix, sys.base_prefix]
+
+
+def wait_until_clean(lab: Lab) -> float:
+    started_at = time.monotonic()
+    until(lambda: not list_leftovers(lab), "no process on any host")
+    return time.monotonic() - started_at

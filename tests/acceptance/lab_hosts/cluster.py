@@ -1,7 +1,9 @@
-"""A Slurm cluster in the lab. It requires Debian's slurmctld, slurmd and slurm-client, which CI does not install."""
+"""A Slurm cluster in the lab. It requires Debian's slurmctld, slurmd and slurm-client."""
 
 from __future__ import annotations
 
+import os
+import stat
 from dataclasses import dataclass
 from typing import Any
 
@@ -26,7 +28,8 @@ SlurmdParameters=config_overrides
 ReturnToService=2
 KillWait=5
 MinJobAge=3600
-NodeName=node[1-{nodes}] CPUs={cores} RealMemory={memory_mb}
+GresTypes=gpu
+NodeName=node[1-{nodes}] CPUs={cores} RealMemory={memory_mb} {resources}
 PartitionName=main Nodes=ALL Default=YES State=UP
 """
 
@@ -51,11 +54,15 @@ class Cluster:
         return result.stdout
 
 
-def start_cluster(lab: Lab, nodes: int, cores: int, *, memory_mb: int = 4096, **options: Any) -> Cluster:
-    """Start a cluster whose nodes each have these cores and memory. ``options`` go to ``Lab.add_host``."""
-    config = _CONFIG.format(nodes=nodes, cores=cores, memory_mb=memory_mb, memory_per_core=memory_mb // cores)
+def start_cluster(lab: Lab, nodes: int, cores: int, *, memory_mb: int = 4096, gpus: int = 0, **options: Any) -> Cluster:
+    """Start a cluster whose nodes each have these cores, memory and mock GPUs. ``options`` go to ``Lab.add_host``."""
+    resources = f"Gres=gpu:{gpus}" if gpus else ""
+    config = _CONFIG.format(
+        resources=resources, nodes=nodes, cores=cores, memory_mb=memory_mb, memory_per_core=memory_mb // cores
+    )
     # Without a named plugin, slurmd fails when it finds no control groups.
     etc = {"slurm/slurm.conf": config, "slurm/cgroup.conf": "CgroupPlugin=cgroup/v1\n"}
+    etc["slurm/gres.conf"] = "".join(f"Name=gpu File=/dev/nvidia{number}\n" for number in range(gpus))
     options = {"home": "cluster", **options, "etc": etc}
     # The controller resolves the nodes' names when it starts, and a node that cannot reach it retries only slowly.
     wait = "until [ -e /run/start ]; do sleep 0.05; done; exec"
@@ -65,6 +72,8 @@ def start_cluster(lab: Lab, nodes: int, cores: int, *, memory_mb: int = 4096, **
     login.path("/run/start").touch()
     wait_until(lambda: "Running as primary controller" in log.read_text(), log)
     for host in hosts:
+        for number in range(gpus):
+            os.mknod(host.path(f"/dev/nvidia{number}"), stat.S_IFCHR | 0o666, os.stat(os.devnull).st_rdev)
         host.path("/run/start").touch()
     wait_until(lambda: login.run("sinfo", "--noheader", "--Node", "--format=%t").stdout == "idle\n" * nodes, log)
     return Cluster(login, hosts)

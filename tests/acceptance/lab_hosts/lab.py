@@ -42,7 +42,7 @@ Host *
   KexAlgorithms curve25519-sha256
   Ciphers aes128-gcm@openssh.com
 """
-_SSHD_CONFIG = "HostKey /etc/ssh/key\nAuthorizedKeysFile /etc/ssh/key.pub\nMaxStartups 100\nPidFile none\n"
+_SSHD_CONFIG = "HostKey /etc/ssh/key\nAuthorizedKeysFile /etc/ssh/key.pub\nPidFile none\n"
 
 
 @dataclass(frozen=True)

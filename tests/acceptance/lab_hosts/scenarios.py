@@ -11,36 +11,24 @@ import sys
 import time
 from pathlib import Path
 
-from tests.acceptance.harness import PROJECT, until
-from tests.acceptance.lab_hosts.caller import Caller, list_leftovers
+from tests.acceptance.harness import until
+from tests.acceptance.lab_hosts import churn, slurm_scenarios, ssh_scenarios
+from tests.acceptance.lab_hosts.caller import (
+    FILES,
+    INSTALLATION_S,
+    Caller,
+    list_shared,
+    open_caller,
+    wait_until_clean,
+)
 from tests.acceptance.lab_hosts.lab import Lab
-from tests.acceptance.lab_hosts.mirror import make_python_mirror
-
-#: Two hosts install Python and scikit-learn, perhaps on one busy machine.
-INSTALLATION_S = 600
-FILES = ("--read", "data", "--files", "out")
-
-
-def _open_caller(lab: Lab, directory: Path, **options: int) -> Caller:
-    return Caller(directory, {**lab.variables, **make_python_mirror()}, **options)
-
-
-def _list_shared(caller: Caller) -> list[str | Path]:
-    """Return what a host must see to run calls in place."""
-    return [caller.directory, PROJECT, sys.prefix, sys.base_prefix]
-
-
-def _wait_until_clean(lab: Lab) -> float:
-    started_at = time.monotonic()
-    until(lambda: not list_leftovers(lab), "no process on any host")
-    return time.monotonic() - started_at
 
 
 def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     """Two hosts behind a jump host share a home, and have no Python, bubblewrap or index."""
     for name in ("h1", "h2"):
         lab.add_host(name, cores=1)
-    caller = _open_caller(lab, directory, files=30)
+    caller = open_caller(lab, directory, files=30)
     on = ("--on", "h1,h2", "--no-local")
 
     expected, files = caller.run_plain("convert.py", "0")
@@ -53,7 +41,7 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
 
     lines = caller.run(*on, "parse.py", within_s=INSTALLATION_S)
     assert "[0, 1, 2, 3]" in lines, lines
-    _wait_until_clean(lab)
+    wait_until_clean(lab)
 
     first_bytes = lab.sent_bytes()
     started_at = time.monotonic()
@@ -69,7 +57,7 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
 def check_again(lab: Lab, directory: Path) -> dict[str, float]:
     """The same, and then a search with scikit-learn, twice."""
     figures = check_bare_hosts(lab, directory / "first")
-    caller = _open_caller(lab, directory)
+    caller = open_caller(lab, directory)
     for _ in range(2):
         before_bytes = lab.sent_bytes()
         lines = caller.run("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
@@ -89,7 +77,7 @@ def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
     with (caller.directory / "large.bin").open("wb") as file:
         file.seek(20 * 1000**3)
         file.write(bytes(range(8)))
-    cluster = lab.add_cluster(sees=[*_list_shared(caller), conda])
+    cluster = lab.add_cluster(sees=[*list_shared(caller), conda])
     options = {"variables": {"PATH": f"{conda}/bin:/usr/bin:/bin", "CONDA_PREFIX": str(conda)}, "cwd": caller.directory}
 
     (caller.directory / "out").mkdir()
@@ -104,7 +92,7 @@ def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
     assert "working in place on 2 cores" in done.stderr, done.stderr
     assert re.search(r"^hosts:( node\d)+$", done.stderr, re.MULTILINE), done.stderr
     assert not list(cluster.login.path("/home/user").glob(".cache/task-swarm/hosts/*"))  # nothing was copied
-    _wait_until_clean(lab)
+    wait_until_clean(lab)
     until(lambda: not cluster.list_jobs(), "no batch job")
     return {}
 
@@ -112,7 +100,7 @@ def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
 def check_expiry(lab: Lab, directory: Path) -> dict[str, float]:
     """Three batch jobs are cancelled while they have calls, and one stays queued."""
     caller = Caller(directory, lab.variables, files=40)
-    cluster = lab.add_cluster(sees=_list_shared(caller))
+    cluster = lab.add_cluster(sees=list_shared(caller))
     expected, files = caller.run_plain("convert.py", "0")
     places = ("--on", "2*ssh login srun -c2", "--on", "ssh login srun -c1 --begin=now+1hour")
     with caller.start(*places, "--no-local", "convert.py", "3") as terminal:
@@ -128,7 +116,7 @@ def check_expiry(lab: Lab, directory: Path) -> dict[str, float]:
     assert "--begin=now+1hour: queued" in text, text
     assert re.search(r"They may have left these files.*\n  out/\d\d\.txt", text), text
     assert "attempt" not in text, text
-    _wait_until_clean(lab)
+    wait_until_clean(lab)
     until(lambda: not cluster.list_jobs(), "no batch job")
     return {}
 
@@ -136,7 +124,7 @@ def check_expiry(lab: Lab, directory: Path) -> dict[str, float]:
 def check_peers(lab: Lab, directory: Path) -> dict[str, float]:
     """Four connected hosts get 500 MB of input over an uplink of 100 Mbit/s."""
     names = [lab.add_host(f"h{number}", cores=1).name for number in range(1, 5)]
-    caller = _open_caller(lab, directory)
+    caller = open_caller(lab, directory)
     on = ("--on", ",".join(names), "--no-local")
     caller.run(*on, "sleep.py", "40", "1", within_s=INSTALLATION_S)
     generator = random.Random(0)
@@ -159,8 +147,9 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
     script = "echo Welcome; echo 'You have mail.' >&2; printf 'no newline'"
     lab.add_host("chatty", login_script=script, cores=1, has_python=True)
     lab.add_host("strict", has_user_namespaces=False, cores=1, has_python=True)
-    lab.add_host("full", home_bytes=1 << 20)
-    caller = _open_caller(lab, directory, files=120)
+    small_disks = [f"mount -t tmpfs -o size=1m small {path}" for path in ("/tmp", "/var/tmp")]
+    lab.add_host("full", home_bytes=1 << 20, daemons=small_disks)
+    caller = open_caller(lab, directory, files=120)
     expected, files = caller.run_plain("convert.py", "0")
     with caller.start("--on", "pw1,pw2,chatty,strict,full,unknown", *FILES, "convert.py", "2") as terminal:
         for count in (1, 2):
@@ -174,7 +163,7 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
     assert caller.take_files() == files
     for part in ("pw1: working", "pw2: working", "chatty: working", "strict runs calls as you", "on 4 other machines"):
         assert part in text, text
-    assert re.search(r"full: failed: cannot write to \S+ No space left", text), text
+    assert re.search(r"full: failed: cannot write to .* No\s+space\s+left", text), text
     assert re.search(r"unknown: failed: .*Name or service\s+not\s+known", text), text
     assert "secret" not in text
     return {}
@@ -182,9 +171,9 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
     """The caller is interrupted, killed or cut off. It uses a sandbox, a running batch job and a queued one."""
-    caller = _open_caller(lab, directory)
+    caller = open_caller(lab, directory)
     lab.add_host("h1", cores=1, has_python=True)
-    cluster = lab.add_cluster(sees=_list_shared(caller))
+    cluster = lab.add_cluster(sees=list_shared(caller))
     places = ("--on", "h1", "--on", "ssh login srun -c1", "--on", "ssh login srun -c1 --begin=now+1hour")
     figures = {}
     for ending in ("Ctrl-C", "SIGKILL", "SIGKILL of the group", "a lost network"):
@@ -193,14 +182,14 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
             until(lambda: "first result" in terminal.output, "a result")
             if ending == "a lost network":
                 with lab.disconnected():
-                    figures[f"s after {ending}"] = _wait_until_clean(lab)
+                    figures[f"s after {ending}"] = wait_until_clean(lab)
                     until(lambda: not cluster.list_jobs(), "no batch job", within_s=10)
                 continue
             if ending == "Ctrl-C":
                 terminal.type("\x03")
             else:
                 (os.kill if ending == "SIGKILL" else os.killpg)(terminal.process.pid, signal.SIGKILL)
-            figures[f"s after {ending}"] = _wait_until_clean(lab)
+            figures[f"s after {ending}"] = wait_until_clean(lab)
             until(lambda: not cluster.list_jobs(), "no batch job")
     assert max(figures.values()) < 60, figures
     return figures
@@ -208,9 +197,9 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_resuming(lab: Lab, directory: Path) -> dict[str, float]:
     """A killed run continues, with one host in place and one in a sandbox."""
-    caller = _open_caller(lab, directory, files=40)
+    caller = open_caller(lab, directory, files=40)
     lab.add_host("h1", cores=1, has_python=True)
-    lab.add_host("h2", cores=1, sees=_list_shared(caller))
+    lab.add_host("h2", cores=1, sees=list_shared(caller))
     expected, files = caller.run_plain("convert.py", "0")
     arguments = ("--on", "h1,h2", "--no-local", *FILES, "convert.py", "1")
     caller.run("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
@@ -234,4 +223,17 @@ SCENARIOS = {
     "troubles": check_troubles,
     "ending": check_ending,
     "resuming": check_resuming,
+    "retries": ssh_scenarios.check_retries,
+    "passwords": ssh_scenarios.check_passwords,
+    "homes": ssh_scenarios.check_homes,
+    "caches": ssh_scenarios.check_caches,
+    "network-home": ssh_scenarios.check_network_home,
+    "many-jobs": slurm_scenarios.check_many_jobs,
+    "signals": slurm_scenarios.check_signals,
+    "idle": slurm_scenarios.check_idle_jobs,
+    "shells": slurm_scenarios.check_shells_and_gpus,
+    "staying": slurm_scenarios.check_staying,
+    "batch": slurm_scenarios.check_batch_script,
+    "allocations": slurm_scenarios.check_allocations,
+    "churn": churn.check_churn,
 }

@@ -12,8 +12,9 @@ import zlib
 import pytest
 
 from swarm.dropin.hosts import sameness
+from swarm.dropin.hosts.commands import Command
 from swarm.dropin.hosts.link import Kind, Link, LinkLost
-from swarm.dropin.hosts.shell import HostError, Shell
+from swarm.dropin.hosts.shell import Shell
 
 pytestmark = pytest.mark.asyncio
 
@@ -32,7 +33,7 @@ async def open_pair():
 
 @contextlib.asynccontextmanager
 async def open_shell(*command):
-    shell = await Shell.start(command, os.environ)
+    shell = await Shell.start(Command(command), os.environ)
     try:
         await shell.wait_for_start()
         yield shell
@@ -92,26 +93,26 @@ async def test_a_host_that_breaks_the_protocol_is_dropped(frames, message):
             await Link(hub, print, connect=asyncio.Event().wait).run()
 
 
-async def test_a_shell_behind_a_chatty_login_gets_scripts_and_files_unchanged(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    (tmp_path / "task-swarm/hosts").mkdir(parents=True)
+async def test_a_shell_behind_a_chatty_login_gets_scripts_and_files_unchanged(tmp_path):
     (tmp_path / "sent").write_bytes(random.Random(0).randbytes(1_500_000))
 
     async with open_shell("sh", "-c", "echo Hello; printf 'no newline'; exec sh") as shell:
         assert await shell.run("printf '%s\\n' 'a\\nb' 'c\nd'; false") == (1, "a\\nb\nc\nd")
+        await shell.run(f"part={tmp_path}/part")
         await shell.send_file(tmp_path / "sent")
         assert await shell.run(f'cmp "$part" {tmp_path}/sent') == (0, "")
 
-    assert not list((tmp_path / "task-swarm/hosts").iterdir())
+    assert not (tmp_path / "part").exists()
 
 
-async def test_the_rest_of_a_file_that_cannot_be_written_is_not_run(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "missing"))
+async def test_the_rest_of_a_file_that_cannot_be_written_is_not_run(tmp_path):
     (tmp_path / "sent").write_text(f"touch {tmp_path}/ran\n" * 1000)
 
     async with open_shell("sh") as shell:
-        with pytest.raises(HostError):
-            await shell.send_file(tmp_path / "sent")
+        await shell.run(f"part={tmp_path}/missing/part")
+        status, _ = await shell.send_file(tmp_path / "sent")
+        assert status == 1
+        assert await shell.run("echo next") == (0, "next")
 
     assert not (tmp_path / "ran").exists()
 

@@ -2,8 +2,9 @@
 
 import pytest
 
+from swarm.dropin.hosts.commands import build_commands, classify_failure
+from swarm.dropin.hosts.lifecycle import Failure
 from swarm.dropin.hosts.places import Place, resolve_places
-from swarm.dropin.hosts.shell import QUEUE_GUARD, build_command
 from swarm.dropin.options import parse_options
 from swarm.errors import ConfigurationError
 
@@ -54,11 +55,38 @@ def test_a_login_node_does_not_take_part_by_default(value, takes_part):
 
 
 def test_only_a_remote_scheduler_is_tied_to_its_client():
-    assert build_command(Place("lab1")) == ["ssh", "-T", "lab1", "sh"]
-    assert build_command(Place("ssh lab1 -p 22")) == ["ssh", "-T", "lab1", "-p", "22", "sh"]
-    assert build_command(Place("srun -c8")) == ["srun", "-c8", "sh"]
+    (host,) = build_commands(Place("ssh lab1 -p 22"), {})
+    (local,) = build_commands(Place("srun -c8"), {})
+    (remote,) = build_commands(Place("ssh -J gate login srun -c8"), {"SLURM_JOB_ID": "1"})
 
-    command = build_command(Place("ssh -J gate login srun -c8"))
+    assert host.words[-4:] == ["lab1", "-p", "22", "sh"]
+    assert local.words == ["srun", "--ntasks=1", "-c8", "sh"]
+    assert remote.words[-1] == "'srun --ntasks=1 -c8 sh'"
+    assert [one.has_guard for one in (host, local, remote)] == [False, False, True]
+    assert [one.is_batch_job for one in (host, local, remote)] == [False, True, True]
 
-    assert command[:5] == ["ssh", "-T", "-J", "gate", "login"]
-    assert command[5:] == [QUEUE_GUARD, "|", "(", "srun", "-c8", "sh", ";", "kill", "0", ")"]
+
+def test_each_node_of_an_allocation_gets_a_step_unless_the_user_chooses_nodes():
+    allocation = {"SLURM_JOB_ID": "1", "SLURM_JOB_CPUS_PER_NODE": "8(x2),3"}
+
+    steps = build_commands(Place("srun"), allocation)
+
+    assert [one.words[-2] for one in steps] == ["--cpus-per-task=8", "--cpus-per-task=8", "--cpus-per-task=3"]
+    assert not any(one.is_batch_job for one in steps)
+    assert len(build_commands(Place("srun -c1", 19), allocation)) == 19
+    assert len(build_commands(Place("srun -w node2"), allocation)) == 1
+
+
+@pytest.mark.parametrize(
+    ("errors", "failure"),
+    [
+        ("kex_exchange_identification: read: Connection reset by peer", Failure.TRANSIENT),
+        ("connect failed: Name or service not known\nConnection closed by UNKNOWN port 65535", Failure.OTHER),
+        ("user@h1: Permission denied (publickey).", Failure.OTHER),
+        ("user@h1: Permission denied (publickey,keyboard-interactive).", Failure.WRONG_PASSWORD),
+        ("Permission denied, please try again.\nConnection closed by 192.0.2.1 port 22", Failure.WRONG_PASSWORD),
+        ("srun: error: invalid partition specified: gpu", Failure.OTHER),
+    ],
+)
+def test_errors_are_classified(errors, failure):
+    assert classify_failure(errors) is failure

@@ -1,6 +1,7 @@
 """What hosts get from the hub, and what they keep."""
 
 import base64
+import errno
 import hashlib
 import http.server
 import importlib.metadata
@@ -12,7 +13,7 @@ import threading
 import pytest
 
 from swarm.dropin.hosts import archives
-from swarm.dropin.hosts.downloads import download
+from swarm.dropin.hosts.downloads import download, ensure_cached
 from swarm.dropin.hosts.shell import HostError
 from swarm.dropin.hosts.workspace import open_workspace
 from swarm.functions.distributions import normalize_name
@@ -41,12 +42,13 @@ def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
 
 
 def test_a_new_dependency_of_a_later_version_is_sent_too(tmp_path, monkeypatch):
-    for name, required in {"w3lib-99": ["added>=1", "other; extra == 'test'", "six"], "added-1": ["inner"]}.items():
+    added = "added>=1; python_version == '3.12' and platform_machine == 'aarch64'"
+    for name, required in {"w3lib-99": [added, "other; extra == 'test'", "six"], "added-1": ["inner"]}.items():
         (tmp_path / f"{name}.dist-info").mkdir()
         (tmp_path / f"{name}.dist-info/METADATA").write_text("".join(f"Requires-Dist: {one}\n" for one in required))
     monkeypatch.syspath_prepend(tmp_path)
 
-    _, packages = archives.describe_worker("3.12", archives.Platform("x86_64", 36))
+    _, packages = archives.describe_worker("3.12", archives.Platform("aarch64", 36))
 
     assert set(packages.write.args[0]) - set(archives.WORKER_PACKAGES) == {"added", "inner"}
 
@@ -107,6 +109,26 @@ def test_a_workspace_keeps_only_its_cache_and_that_expires(tmp_path, monkeypatch
         assert sorted(path.name for path in again.rglob("*")) == ["data", "held", "inputs", "worker"]
 
     assert not second.exists()
+
+
+def test_a_workspace_does_not_expire_while_it_is_in_use(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with open_workspace() as first:
+        os.utime(first, (0, 0))
+        with open_workspace():
+            assert first.exists()
+
+
+def test_a_download_goes_to_a_local_disk_if_the_quota_is_used_up(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "home"))
+
+    def write(path):
+        if path.is_relative_to(tmp_path / "home"):
+            raise OSError(errno.EDQUOT, "Disk quota exceeded")
+        path.write_text("wheel")
+
+    assert ensure_cached("name", write).read_text() == "wheel"
 
 
 def test_a_directory_that_others_can_enter_is_not_used(tmp_path, monkeypatch):
