@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 _CHECK_INTERVAL_S: Final = 0.1
+#: It stands for the pools that wait for a worker. They have sent no calls yet, so their own reports have none.
+_WITHOUT_WORKERS: Final = "without workers"
 
 
 class OwnHosts(OtherMachines):
@@ -134,7 +136,7 @@ class OwnHosts(OtherMachines):
     def _wait_for_workers(self, run: Run) -> KindSupport:
         while not (support := self._count(run, self._labels)).workers:
             self._hub.check()
-            self.note_demand(1)
+            self._hub.note_demand(_WITHOUT_WORKERS, 1, has_state=False)
             run.closed.sleep(_CHECK_INTERVAL_S)
         return support
 
