@@ -106,8 +106,8 @@ class _Root:
     def list_addresses(self, label: str) -> Sequence[str]:
         return self._api.result().list_addresses(label)
 
-    async def has_tasks(self, label: str) -> bool:
-        return await (await self._get_api()).has_tasks(label)
+    async def list_tasks(self, label: str) -> list[str]:
+        return await (await self._get_api()).list_tasks(label)
 
     async def remove_worker(self, label: str) -> int:
         return await (await self._get_api()).remove_worker(label)

@@ -79,11 +79,11 @@ class HostsApi:
         addresses = () if worker is None or worker.hello is None else worker.hello.addrs
         return [address for address in addresses if not address.startswith(_LOOPBACK_PREFIXES)] or list(addresses)
 
-    async def has_tasks(self, label: str) -> bool:
+    async def list_tasks(self, label: str) -> list[str]:
         worker = self._find(label)
         if worker is None:
-            return False
-        return bool(await self._server.ledger.read(lambda reader: reader.leases_of(worker.ref)))
+            return []
+        return [lease.task for lease in await self._server.ledger.read(lambda reader: reader.leases_of(worker.ref))]
 
     async def remove_worker(self, label: str) -> int:
         worker = self._find(label)

@@ -82,6 +82,7 @@ class Changes:
     Args:
         written: The versions that the program's calls have written. ``apply`` adds to it.
         has_unshared: The call has left outputs on its worker.
+        was_interrupted: Returns whether an earlier attempt ran in place, and may have left its files incomplete.
 
     Attributes:
         allowed: Those that will be applied.
@@ -102,7 +103,9 @@ class Changes:
         written: dict[str, Written],
         *,
         has_unshared: bool = False,
+        was_interrupted: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._was_interrupted: Final = was_interrupted
         self.refused: Final[dict[str, str]] = {}
         self.not_deleted: Final[list[str]] = []
         self.replaced: Final[list[str]] = []
@@ -317,7 +320,16 @@ class Changes:
         digest = self._digest_present(entry.path)
         if digest == entry.old_digest:
             return False
-        if entry.action is not Action.FILE or entry.was_read or digest != digest_pieces(change.read()):
+        return self._conflicts_with_version(change, digest)
+
+    def _conflicts_with_version(self, change: Stored, digest: bytes | None) -> bool:
+        """Check a change to a file whose present version the call has not seen."""
+        entry = change.entry
+        if entry.action is not Action.FILE or entry.was_read:
+            return True
+        if self._was_interrupted():
+            return False  # a repetition in place would replace it too
+        if digest != digest_pieces(change.read()):
             return True
         self._note_repetition(entry, is_harmless=entry.is_certain or os.path.basename(entry.path).startswith("."))
         return False

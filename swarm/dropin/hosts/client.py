@@ -143,6 +143,10 @@ class Hub:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""
         self._request("allow_wheels", wheels=wheels)
 
+    def was_interrupted(self, task: str) -> bool:
+        """Return whether a task has lost a host on which it ran in place."""
+        return bool(self._request("was_interrupted", task=task))
+
     def describe_losses(self) -> str:
         """Return the summary's lines about the calls that have lost their hosts, if there are any."""
         with contextlib.suppress(ConfigurationError):

@@ -71,8 +71,8 @@ class Root(Protocol):
     def list_addresses(self, label: str) -> Sequence[str]:
         """Return the multiaddrs of a worker's peer, if it has one."""
 
-    async def has_tasks(self, label: str) -> bool:
-        """Return whether a worker has tasks whose results have not arrived."""
+    async def list_tasks(self, label: str) -> list[str]:
+        """Return the IDs of a worker's unfinished tasks."""
 
     async def remove_worker(self, label: str) -> int:
         """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
@@ -94,6 +94,7 @@ class Services:
 
     Attributes:
         journal: The path of the program's journal, once it is known.
+        interrupted: The IDs of the tasks that have lost a host on which they ran in place.
     """
 
     root: Root
@@ -103,6 +104,7 @@ class Services:
     prompts: Prompts
     grants: Sequence[str]
     journal: str | None = None
+    interrupted: set[str] = attrs.field(factory=set)
 
 
 class Connection:
@@ -145,7 +147,8 @@ class Connection:
         has_lost_calls = effects.has_unfinished and phase is not Phase.RELEASING  # a cancelled call never finishes
         if self.slot.has_worked:
             # The records omit a call that has only just started, and one whose result was on its way.
-            if self.is_in_place and await self._hub.root.has_tasks(self.label):
+            if self.is_in_place and (tasks := await self._hub.root.list_tasks(self.label)):
+                self._hub.interrupted.update(tasks)
                 has_lost_calls = True
             self.slot.finished = await self._hub.root.remove_worker(self.label)
         lifecycle.note_end(self.slot, failure, has_reached_host=bool(self._host), now=time.monotonic())
@@ -234,7 +237,7 @@ class Connection:
             paths=list(self._hub.supplies.paths) if plan.python else [],
             umask=self._hub.supplies.umask,
         )
-        admitting = asyncio.create_task(self._admit(link, plan, label))
+        admitting = asyncio.create_task(self._admit(shell, link, plan, label))
         try:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(None) as self._deadline:
@@ -244,12 +247,13 @@ class Connection:
             admitting.cancel()
             self._hub.peers.members.pop(label, None)
 
-    async def _admit(self, link: Link, plan: Plan, label: str) -> None:
+    async def _admit(self, shell: Shell, link: Link, plan: Plan, label: str) -> None:
         link.send_message(link=await self._hub.root.invite())
         if plan.peer_archive is not None:
             self._hub.peers.members[label] = Member(link, plan.peer_archive)
         while not (processes := self._hub.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
+        shell.errors.clear()  # the worker's banner would pass for the reason of its end
         self.slot.note_joined(now=time.monotonic())
         mode = " in place" if plan.python is not None else ""
         self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")

@@ -121,6 +121,8 @@ class Hub:
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
+        if name == "was_interrupted":
+            return arguments["task"] in self._services.interrupted
         if name == "describe_losses":
             return self.messages.summarize_losses()
         if name == "note_demand":

@@ -27,6 +27,7 @@ from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.returned_paths import READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
+from swarm.dropin.hosts.client import HUBS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.pickles.parts import discard
 from swarm.dropin.reasons import Obstacle
@@ -92,6 +93,7 @@ class Returned:
     """The changes of one task's calls."""
 
     def __init__(self, client: Client, task: TaskId, changes: Relayed, layout: Layout) -> None:
+        self._task: Final = task
         self._layout: Final = layout
         self._unshared: Final[list[str]] = []
         self._archive: Final = tempfile.SpooledTemporaryFile(_MAX_SPOOLED_BYTES)  # noqa: SIM115
@@ -164,7 +166,14 @@ class Returned:
         summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             has_unshared = self._has_unshared(stored)
-            changes = Changes(stored, self._layout, _program.kept, _program.written, has_unshared=has_unshared)
+            changes = Changes(
+                stored,
+                self._layout,
+                _program.kept,
+                _program.written,
+                has_unshared=has_unshared,
+                was_interrupted=self._was_interrupted,
+            )
             if not (author.is_reused and author.history.has_applied(author.call)):
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed) as needed:
@@ -176,6 +185,9 @@ class Returned:
             summary.add_replaced(changes.replaced)
         for doubt, path in changes.doubts.items():
             _warn(doubt, path)
+
+    def _was_interrupted(self) -> bool:
+        return any(hub.was_interrupted(self._task) for hub in list(HUBS.values()))
 
     def _has_unshared(self, stored: Sequence[Stored]) -> bool:
         if (has_unshared := stored[0].entry.has_unshared) is not None:

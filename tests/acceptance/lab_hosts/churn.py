@@ -1,4 +1,4 @@
-"""A long run, during which hosts keep failing."""
+"""The scenarios in which hosts fail during a run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import psutil
 
 from swarm.process.retention import measure_tree
 from tests.acceptance.harness import until
-from tests.acceptance.lab_hosts.caller import INSTALLATION_S, list_shared, open_caller, wait_until_clean
+from tests.acceptance.lab_hosts.caller import FILES, INSTALLATION_S, list_shared, open_caller, wait_until_clean
 from tests.acceptance.lab_hosts.lab import Host, Lab
 
 MINUTES = 30
@@ -57,6 +57,22 @@ def check_churn(lab: Lab, directory: Path) -> dict[str, float]:
         late = figures[f"{name}, last third"] = max(sample[name] for sample in samples[-MINUTES // 3 :])
         assert late - early <= limit, figures
     return figures
+
+
+def check_takeover(lab: Lab, directory: Path) -> dict[str, float]:
+    """A host that works in place crashes with a half-written file, and a sandbox repeats its call."""
+    caller = open_caller(lab, directory, files=4)
+    lab.add_host("h1", cores=1, has_python=True)
+    host = lab.add_host("h2", cores=1, sees=list_shared(caller))
+    (caller.directory / "data/00.txt").write_text("first")
+    expected, files = caller.run_plain("convert.py", "0")
+    with caller.start("--on", "h1,h2", "--no-local", *FILES, "convert.py", "5") as terminal:
+        until(lambda: any(path.stat().st_size == 1 for path in caller.directory.glob("out/*")), "a partial file")
+        os.kill(host.pid, signal.SIGKILL)
+        assert terminal.wait() == 0
+        assert expected in terminal.lines
+        assert caller.take_files() == files
+    return {}
 
 
 def _disturb(host: Host, *, is_killed: bool) -> None:

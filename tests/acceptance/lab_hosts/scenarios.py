@@ -235,5 +235,6 @@ SCENARIOS = {
     "staying": slurm_scenarios.check_staying,
     "batch": slurm_scenarios.check_batch_script,
     "allocations": slurm_scenarios.check_allocations,
+    "takeover": churn.check_takeover,
     "churn": churn.check_churn,
 }
