@@ -145,6 +145,7 @@ NOT_LONG: Final = (
     "tests/acceptance/test_drop_ins.py::test_calls_see_the_program_as_after_a_fork",
     "tests/acceptance/test_files.py::test_a_pipeline_gives_the_same_files",
     "tests/acceptance/test_first_steps.py",
+    "tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete",
     "tests/acceptance/test_hosts.py::test_calls_run_in_place_and_repeat_only_if_their_input_has_changed",
     "tests/acceptance/test_hosts.py::test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here",
     "tests/acceptance/test_ipfs.py::test_no_result_is_lost_during_kubo_outage",

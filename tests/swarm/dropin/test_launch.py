@@ -114,6 +114,7 @@ def test_every_late_module_is_listed():
     assert names <= set(LATE_MODULES)
 
 
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="conda-forge's builds of Python lack os.pidfd_open")
 def test_the_broker_sleeps_until_it_is_needed_and_ends_with_the_program(run):
     source = """
         import os, pathlib
