@@ -101,6 +101,7 @@ class FileRecorder(abc.ABC):
 
     Attributes:
         commands: Those of the current call. The lane resets this.
+        is_supervised: It has the kernel's record, which includes all outputs.
     """
 
     #: The number of a command's arguments that are searched for paths, or None for all.
@@ -108,6 +109,7 @@ class FileRecorder(abc.ABC):
 
     def __init__(self) -> None:
         self.commands = Commands.NONE
+        self.is_supervised = False
 
     def wrap(self, name: str, function: Any) -> Any:
         """Return a wrapper that reports to this recorder, for a function in ``AUDITED`` or ``UNAUDITED``."""
@@ -140,6 +142,7 @@ class FileRecorder(abc.ABC):
         self, operations: Sequence[tuple[Operation, str]], programs: Collection[str], timed: Iterable[str]
     ) -> None:
         """Note the supervisor's record of a call, given its programs, and the paths whose times it used."""
+        self.is_supervised = True
         changes = [(operation, path) for operation, path in operations if operation not in READING]
         prepared = _list_prepared(changes)
         for operation, path in changes:

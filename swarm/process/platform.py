@@ -436,6 +436,15 @@ def count_written_bytes(*, only_main_thread: bool = False) -> float:
     return int(data.split()[3])
 
 
+def count_stored_bytes() -> float:
+    """Count the pages that this process and its finished children have left for a disk, in bytes, or return NaN."""
+    try:
+        fields = os.pread(_open_counters(os.getpid(), False), 512, 0).split()
+        return int(fields[11]) - int(fields[13])  # write_bytes and cancelled_write_bytes
+    except (IndexError, OSError, ValueError):
+        return math.nan
+
+
 @functools.cache
 def _open_counters(pid: int, only_main_thread: bool) -> int:
     """Return a descriptor that stays open, because opening it takes much longer than reading it."""

@@ -30,7 +30,7 @@ from swarm.dropin.resuming.records import (
 )
 from swarm.functions.wrappers import watch_method
 from swarm.process.open_files import has_open_sink, has_unnamed_shared_memory
-from swarm.process.platform import count_written_bytes
+from swarm.process.platform import count_stored_bytes, count_written_bytes
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
 __all__: list[str] = []
@@ -75,6 +75,7 @@ class Witness:
         #: The results of ``_count_writes`` before the task.
         self._process_bytes = 0.0
         self._thread_bytes = 0.0
+        self._stored_bytes = 0.0
         self._module_count = 0
         self._is_accounted = False
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
@@ -97,6 +98,7 @@ class Witness:
             self._module_count = len(sys.modules)
             self._process_bytes = self._count_writes()
             self._thread_bytes = self._count_writes(only_main_thread=True)
+            self._stored_bytes = count_stored_bytes()
             self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
@@ -114,10 +116,13 @@ class Witness:
         has_found_all = True
         try:
             objection = None if is_abandoned else self._find_objection(written, values or b"")
-            if not (is_abandoned or objection or self._is_accounted):
+            if not (is_abandoned or objection or self._is_accounted or self.files.is_supervised):
+                has_stored = count_stored_bytes() > self._stored_bytes
                 searched_at = thread_time()
                 found, has_found_all = self._search.search(self.files.list_directories(written), self._started_ns)
                 started_at += thread_time() - searched_at  # the search has its own limit
+                if has_stored and not (found or self._measure_growth(written)):  # a mere pipeline stores nothing
+                    objection = "they wrote files that could not be found; pass their directory as an argument"
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
         output = None if is_abandoned or objection else self._printing.output
