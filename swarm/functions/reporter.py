@@ -77,6 +77,9 @@ class CallWatcher:
         """True once a call has been stopped before a lasting effect. The process must then be replaced."""
         return False
 
+    def start(self) -> None:
+        """Prepare for a task. That must precede every other use, and the installation of a witness."""
+
     def ignore(self, owner: object, name: str) -> None:
         """Take whatever a function does for the worker's own work."""
 

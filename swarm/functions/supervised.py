@@ -50,9 +50,12 @@ _ALL_CALLS: Final = 2**31
 class SupervisedObserver(Reporter):
     """The observer that uses ``swarm.functions.supervisor``."""
 
+    _supervisor: Supervisor
+
     def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
         super().__init__(code, view, in_place)
         self._repeats = True
+        self._is_started = False
         self._surroundings: Final = Surroundings(code, view, in_place)
         self._ignored: Final[set[tuple[object, str]]] = set()
         self._clearance: Clearance | None = None
@@ -68,6 +71,22 @@ class SupervisedObserver(Reporter):
     @property
     def is_stopped(self) -> bool:
         return bool(self._supervisor.state.is_stopped)
+
+    def start(self) -> None:
+        """Start the supervisor, unless it is running. A keeper runs no task, so each of its forks gets its own."""
+        if self._is_started:
+            return
+        self._supervisor = Supervisor(self._surroundings)
+        self._is_started = True
+        for owner, name in _CODE_SEARCHES:
+            self.ignore(owner, name)
+        self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
+        # Unless it is strict, its result is the same for a missing path.
+        self._assign_role(os.path, "realpath", lambda *_, strict=False, **__: Role.PROGRAM if strict else Role.WORKER)
+        if self._view is not None and self._view.layout.shared:
+            os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
+            for field in _STATUS_FIELDS:
+                self._watch_field(field)
 
     def ignore(self, owner: object, name: str) -> None:
         if (owner, name) not in self._ignored:
@@ -121,6 +140,7 @@ class SupervisedObserver(Reporter):
             self._deliver(recorder)
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
+        self.start()  # the task may have failed before it ran
         self._call = 0
         report = super().report(has_failed=has_failed, returned=returned)
         calls = {encode_observation(*one): call for one, call in self._first_calls.items() if call}
@@ -130,21 +150,6 @@ class SupervisedObserver(Reporter):
         if supervision.repeatable_from and not self._is_divisible:
             supervision = replace(supervision, repeatable_from=_ALL_CALLS)
         return replace(report, supervision=supervision)
-
-    @functools.cached_property
-    def _supervisor(self) -> Supervisor:
-        """The supervisor. It starts with the first task, so each of a keeper's forks has its own."""
-        supervisor = Supervisor(self._surroundings)
-        for owner, name in _CODE_SEARCHES:
-            self.ignore(owner, name)
-        self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
-        # Unless it is strict, its result is the same for a missing path.
-        self._assign_role(os.path, "realpath", lambda *_, strict=False, **__: Role.PROGRAM if strict else Role.WORKER)
-        if self._view is not None and self._view.layout.shared:
-            os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
-            for field in _STATUS_FIELDS:
-                self._watch_field(field)
-        return supervisor
 
     def _watch_functions(self) -> list[Wrapper]:
         return []
@@ -174,7 +179,8 @@ class SupervisedObserver(Reporter):
             is_set = os.fsencode(name) in posix.environ  # os.environ is watched
             if is_set or not (self._clearance or Clearance()).may_have(name):
                 return
-        self._supervisor.doubt(kind, name)
+        if self._is_started:
+            self._supervisor.doubt(kind, name)
 
     def _update_temporary(self) -> None:
         self._supervisor.set_temporary(os.fsdecode(posix.environ.get(b"TMPDIR") or b"/tmp"))

@@ -250,6 +250,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
+    get_watcher().start()
     _check_task(calls, later_options)
     PROCESS.has_run = True
     if view := get_view():

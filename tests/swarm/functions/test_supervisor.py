@@ -35,6 +35,7 @@ files = InPlace(Layout(directory=top, home=top), code)
 files.is_shared = lambda path: path.startswith(top)
 observer = SupervisedObserver(code, None, files)
 observer.install()
+observer.start()
 observer.begin_task(None if cleared is None else Clearance(frozenset(cleared)), is_divisible=True)
 values = []
 try:
