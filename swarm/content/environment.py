@@ -119,6 +119,8 @@ class Clearance(msgspec.Struct, frozen=True):
     findings: frozenset[int] = frozenset()
     #: All of its variables. Only the user's own hosts learn those.
     variables: frozenset[int] | None = None
+    #: The result of its ``identify_machine``.
+    machine: str = ""
 
     def may_have(self, variable: str) -> bool:
         return (
@@ -131,7 +133,7 @@ class Supervision(msgspec.Struct, frozen=True, omit_defaults=True):
 
     #: The calls from this index on have had no lasting effect.
     repeatable_from: int = 0
-    #: The call after the last result was stopped before its first one.
+    #: The call after the last result was stopped before its first lasting effect.
     is_stopped: bool = False
     #: The findings that would stop a call, because the task's ``Clearance`` lacks them.
     doubts: Annotated[tuple[int, ...], Meta(max_length=MAX_DOUBTS)] = ()

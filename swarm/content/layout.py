@@ -29,7 +29,7 @@ PREFIX_VARIABLE: Final = "SWARM_LAYOUT_PREFIX"
 RESERVED_PATHS: Final = ("/.swarm", "/dev", "/environment", "/proc", "/runtime", "/swarm", "/sys")
 #: It bounds the directories that a worker creates.
 _MAX_NAMES: Final = 200_000
-_CACHE_NAME: Final = re.compile(r"\.([\w.-]*[_.-])?cache")
+CACHE_NAME: Final = re.compile(r"\.([\w.-]*[_.-])?cache")
 #: Libraries create these in a home directory, for their settings and compiled code.
 _SETTINGS_NAMES: Final = frozenset({".config", ".fontconfig", ".java", ".nv"})
 
@@ -73,7 +73,7 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
         if path == "/var/cache":  # Fontconfig, and so Matplotlib, writes there
             return True
         parent, _, name = path.rpartition("/")
-        return bool(_CACHE_NAME.fullmatch(name)) or (name in _SETTINGS_NAMES and parent == self.home.rstrip("/"))
+        return bool(CACHE_NAME.fullmatch(name)) or (name in _SETTINGS_NAMES and parent == self.home.rstrip("/"))
 
     def resolve(self, path: str) -> str:
         """Return the absolute form of a path, without ``links``. This does not touch the disk."""

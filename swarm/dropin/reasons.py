@@ -205,11 +205,21 @@ LISTED_DIRECTORY: Final = Obstacle(
     "it listed the working directory, which has files that are not shared, such as:\n  {}",
     "To share them all, add --read . before the script's name, or read=['.'].",
 )
+WITHHELD_FILE: Final = Obstacle(
+    Kind.PATH, "it looked for a file that is not sent with its directory:\n  {0}", "To send it, add --read {0}"
+)
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK
 )
+HOST_ONLY: Final = Obstacle(Kind.HOST_PATH, "it found a path that only its host has:\n  {}", _USE_SHARED_DISK)
+NEEDLESS_STOPS: Final = Obstacle(
+    "stops",
+    "its calls keep looking for other unshared paths, and a host must start each again after this machine's check",
+    _USE_SHARED_DISK,
+    is_final=True,
+)
 HOST_OUTPUT: Final = Obstacle(
-    Kind.WRITTEN, "it writes files on its host's own disk, in:\n  {}", _USE_SHARED_DISK, loses_output=True
+    Kind.WRITTEN, "it tried to write on its host's own disk, in:\n  {}", _USE_SHARED_DISK, loses_output=True
 )
 INCOMPLETE_RECORD: Final = Obstacle(Kind.UNOBSERVED, "it could not be observed completely:\n\t{}")
 WITHHELD_VARIABLE: Final = Obstacle("withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True)

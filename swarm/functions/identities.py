@@ -20,6 +20,8 @@ __all__: list[str] = []
 LOOPBACK: Final = "localhost:"
 #: The identity of what does not exist.
 NOTHING: Final = "-"
+#: The stamp of a path whose content has not been used.
+ANY_CONTENT: Final = "*"
 #: The states of sockets that accept connections or datagrams, as ``/proc/net`` shows them.
 _OPEN_STATES: Final = {"tcp": "0A", "udp": "07"}
 
@@ -32,13 +34,18 @@ def identify_file(path: str) -> str:
         return NOTHING
     if find_root(path, _list_network_mounts()):
         return str(status.st_ino)
-    return f"{_read_boot()}:{status.st_dev}:{status.st_ino}"
+    return f"{identify_machine()}:{status.st_dev}:{status.st_ino}"
 
 
 def has_file(identity: str, path: str) -> bool:
     """Return whether this machine has the file that another has identified. Either may be the other's server."""
     own = identify_file(path)
     return own != NOTHING and (identity in (own, own.rpartition(":")[2]) or own == identity.rpartition(":")[2])
+
+
+def may_share_disk(machine: str, path: str) -> bool:
+    """Return whether another machine may see a path, given its result of ``identify_machine``."""
+    return machine == identify_machine() or find_root(path, _list_network_mounts()) is not None
 
 
 def stamp_content(path: str) -> str:
@@ -52,7 +59,7 @@ def stamp_content(path: str) -> str:
 
 
 def identify_listener(inode: str | None) -> str:
-    return NOTHING if inode is None else f"{_read_boot()}:{inode}"
+    return NOTHING if inode is None else f"{identify_machine()}:{inode}"
 
 
 def find_listener(address: str) -> str | None:
@@ -89,7 +96,7 @@ def _read_table(name: str) -> list[list[str]]:
 
 
 @functools.cache
-def _read_boot() -> str:
+def identify_machine() -> str:
     with contextlib.suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text()[:8]
     return ""

@@ -203,7 +203,7 @@ def test_a_host_imports_the_code_that_the_program_has_and_replaces_no_file(calle
     done = run(caller, "--on", HERE, "--no-local", "main.py", files=files)
 
     assert done.stdout == "[True]\n", done.stderr
-    assert "importing the program's modules again would replace run.log" in done.stderr
+    assert "importing the program's modules again would change run.log" in done.stderr
     assert (caller.directory / "run.log").read_text() == "first line"
 
 

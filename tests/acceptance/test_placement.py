@@ -353,6 +353,8 @@ GAPS = {
     "module": ("return __import__('importlib.util').util.find_spec('sett' + 'ings') is None", "modules that were not"),
     "output": ("return pathlib.Path('output').write_text('text')", "add --files output"),
     "read-only": ("return pathlib.Path('shared/new').write_text('text')", "--files instead of --read"),
+    "hidden": ("return os.system('test -e shared/.hidden/file')", "--read shared/.hidden"),
+    "output in C": ("import ctypes; return bool(ctypes.CDLL(None).fopen(b'data/new', b'w'))", "--files data"),
     "encoded": ("import posix; return posix.access(os.fsencode('data/factor'), 0)", "--read data"),
     "user": ("import pwd; return pwd.getpwuid(os.getuid()).pw_name", "looked up a user"),
     "directory": ("return pathlib.Path('shared').stat().st_mtime", "directory's mode or times"),
@@ -379,7 +381,7 @@ show = {{"result": lambda: values[2].random(), "temporary": lambda: os.rmdir(val
 print(show(), open("results/log").read().split())
 print(*hosts, file=sys.stderr)
 """
-    write_files(caller.home, {"gap.py": source, "shared/old": ""})
+    write_files(caller.home, {"gap.py": source, "shared/old": "", "shared/.hidden/file": ""})
     with socket.create_server(("127.0.0.1", 0)) as server:
         arguments = ("gap.py", str(server.getsockname()[1]))
         expected = caller.run("python", *arguments, LAB_MODE="fast")

@@ -35,6 +35,8 @@ class Stamp(NamedTuple):
         return build_entry(path, self.mode, self.size_bytes, self.modified_ns)
 
 
+#: The paths that the program's pools have not sent, by their checksums in ``EnvironmentReport.read_files``.
+WITHHELD_PATHS: Final[dict[int, str]] = {}
 DIRECTORY: Final = Stamp(stat.S_IFDIR)
 _STAMP_FIELDS: Final = operator.attrgetter("st_mode", "st_size", "st_mtime_ns", "st_ctime_ns", "st_ino")
 

@@ -116,12 +116,12 @@ class Witness:
         has_found_all = True
         try:
             objection = None if is_abandoned else self._find_objection(written, values or b"")
-            if not (is_abandoned or objection or self._is_accounted or self.files.is_supervised):
-                has_stored = count_stored_bytes() > self._stored_bytes
+            if not (is_abandoned or objection or self._is_accounted):
+                has_stored = self._has_stored_elsewhere(written)
                 searched_at = thread_time()
                 found, has_found_all = self._search.search(self.files.list_directories(written), self._started_ns)
                 started_at += thread_time() - searched_at  # the search has its own limit
-                if has_stored and not (found or self._measure_growth(written)):  # a mere pipeline stores nothing
+                if has_stored and not found:  # a mere pipeline stores nothing
                     objection = "they wrote files that could not be found; pass their directory as an argument"
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
@@ -191,6 +191,7 @@ class Witness:
         if process_bytes < file_bytes:  # other processes may have appended to the same files
             self._is_accounted = not self._may_explain_more(written)
         if self._is_remote:
+            self._is_accounted |= self.files.is_supervised
             return None  # the root has its values and its output
         if not self._allowance.has_room(len(values) + self._printing.size_bytes):
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
@@ -206,6 +207,9 @@ class Witness:
         if not only_main_thread:
             known_bytes += self._messages.captured_bytes
         return count_written_bytes(only_main_thread=only_main_thread) - known_bytes
+
+    def _has_stored_elsewhere(self, written: dict[bytes, Identity]) -> bool:
+        return count_stored_bytes() > self._stored_bytes and not self._measure_growth(written)
 
     def _has_surplus(self, file_bytes: float) -> bool:
         """Return whether the calls' own thread has written more than their files have grown."""

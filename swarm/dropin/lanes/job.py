@@ -195,7 +195,7 @@ class JobLane(Lane):
         def read() -> tuple[bool, Any]:
             outcome = outcomes.read(index, author, self._swarm.gaps)
             if gap := outcomes.verdict.find_gap(index):
-                get_summary().add_gap(call.id, f"{call.context.name}({summarize_calls([call])})", gap)
+                get_summary().add_gap(call.id, call.context.name + summarize_calls([call]), gap)
             return outcome
 
         return read

@@ -26,6 +26,8 @@ __all__: list[str] = []
 _LIST_NAME: Final = "summary.txt"
 #: A notebook never ends, so it names a few more files after this time, and for each map.
 _NOTICE_INTERVAL_S: Final = 60.0
+#: Further calls with one kind of gap are only in the saved list.
+_MAX_KEPT_CALLS: Final = 100_000
 _GIT_TIMEOUT_S: Final = 30.0
 
 
@@ -78,7 +80,8 @@ class Summary:
         detail = gap.cause.partition("\n")[2].strip()
         lines = {str(call): escape_line(f"{text}: {detail}" if detail else text)}
         self._remedies.setdefault(heading, gap.remedy)
-        self._lines.setdefault(heading, {}).update(lines)
+        if len(self._lines.setdefault(heading, {})) <= _MAX_KEPT_CALLS:
+            self._lines[heading].update(lines)
         self._save(heading, list(lines.values()))
         if _is_interactive():
             self._announce(heading, lines)

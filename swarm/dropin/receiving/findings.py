@@ -18,14 +18,26 @@ from swarm.code.differences import find_differences, find_providers
 from swarm.code.installed import Provider
 from swarm.code.packing import Project
 from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
+from swarm.content.layout import CACHE_NAME
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
+from swarm.dropin.files.listing import WITHHELD_PATHS, is_shared
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
+from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
-from swarm.functions.identities import LOOPBACK, NOTHING, find_listener, has_file, identify_listener, stamp_content
+from swarm.functions.identities import (
+    ANY_CONTENT,
+    LOOPBACK,
+    NOTHING,
+    find_listener,
+    has_file,
+    identify_listener,
+    stamp_content,
+)
 from swarm.pool.bundles import Bundle, read_environment
+from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
 from swarm.privacy.variables import is_login_variable
 
@@ -63,7 +75,8 @@ class Findings:
             TTLCache(_MAX_REMEMBERED, _REMEMBERED_S)
         )
 
-    def judge(self, result: Result, bundle: Bundle, used: ContentRef) -> Verdict:
+    def judge(self, result: Result, bundle: Bundle, used: ContentRef, *, is_sharing: bool) -> Verdict:
+        """Return a task's gaps. ``is_sharing`` says that this machine runs the function too."""
         verdict = Verdict({}, set())
         if (report := read_environment(result)) is None:
             return verdict
@@ -72,8 +85,12 @@ class Findings:
             providers, gap = self._judge_once(observation, bundle.get_project(used), used, report)
             verdict.providers.update(providers)
             call = first_calls.get(index, 0)
-            if gap is not None and (call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call])):
+            if gap is None or (gap.kind is Kind.HOST_PATH and not is_sharing):
+                continue
+            if call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call]):
                 verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
+        if path := _find_withheld(report, bundle.get_project(used)):
+            verdict.gaps.setdefault(0, reasons.WITHHELD_FILE.about(shell.quote(escape_line(show_path(path)))))
         if report.is_partial:
             verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
         if _names_temporary_file(result.raw_record or b"", report):
@@ -107,9 +124,13 @@ def needs_host(report: EnvironmentReport) -> bool:
     return False
 
 
-def has_written_here(report: EnvironmentReport) -> bool:
-    """Return whether what a host takes for its own disk is also this machine's, and has got an output."""
-    return any(kind == Kind.HOST_OUTPUT and has_file(*name.partition(" ")[::2]) for kind, name in report.observations)
+def _find_withheld(report: EnvironmentReport, project: Project) -> Path | None:
+    """Return a path below the shared ones that calls have looked for, and that was not sent."""
+    for path in map(Path, filter(None, map(WITHHELD_PATHS.get, report.read_files))):
+        is_optional = is_dotenv(path) or is_cache_token(path) or any(map(CACHE_NAME.fullmatch, path.parts[-2:]))
+        if project.layout is not None and not is_optional and not is_shared(project.layout, path):
+            return path
+    return None
 
 
 def _rank(gap: Obstacle) -> tuple[bool, bool]:
@@ -144,7 +165,11 @@ def _judge_listener(identity: str, address: str) -> Obstacle | None:
 
 def _judge_host_path(description: str, path: str) -> Obstacle | None:
     identity, _, stamp = description.partition("/")
-    if not stamp or has_file(identity, path) or stamp_content(path) in (NOTHING, stamp):
+    if not stamp or has_file(identity, path):
+        return None
+    if not os.path.lexists(path):  # a discarded attempt may have left it there
+        return reasons.HOST_ONLY.about(escape_line(path))
+    if stamp in (ANY_CONTENT, stamp_content(path)):
         return None
     return reasons.OTHER_COPY.about(escape_line(show_path(path)))
 

@@ -15,6 +15,8 @@ import traceback
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+import msgspec
+
 from swarm.api.results import Result
 from swarm.code.installed import Provider, describe_provider
 from swarm.content.call_reports import INPUT_TOO_LARGE
@@ -31,12 +33,13 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import blame_cache
-from swarm.dropin.receiving.findings import FINDINGS, has_written_here, needs_host
+from swarm.dropin.receiving.findings import FINDINGS, needs_host
 from swarm.dropin.routing import Router
 from swarm.errors import ConfigurationError, SwarmError, TaskError, UnsupportedValue
 from swarm.formatting.counts import list_names
 from swarm.formatting.terminal import escape_line
 from swarm.functions.guest import NETWORK_REMEDY
+from swarm.functions.identities import identify_machine
 from swarm.functions.imports import find_spec
 from swarm.model import Reason, Status
 from swarm.pool.bundles import Bundle, read_environment
@@ -68,14 +71,14 @@ class Gaps:
         self.router: Final = router
         self._is_isolated: Final = is_isolated
         variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
-        self.clearance = Clearance(variables=variables)
+        self.clearance = Clearance(variables=variables, machine=identify_machine())
         #: The findings for which calls of each function have been stopped needlessly.
         self._stops: Final[dict[str, set[frozenset[int]]]] = collections.defaultdict(set)
         #: The own lane runs calls anyway, so it confirms every exception, and not only the first of a type.
-        self._is_sharing: Final = router.placement is Placement.BOTH
+        self.is_sharing: Final = router.placement is Placement.BOTH
         self._lock: Final = threading.RLock()
         #: The gap behind each worker's exception if the own lane does not confirm it, by the ID of its call.
-        self._doubted: Final[dict[int, Obstacle]] = {}
+        self._unconfirmed: Final[dict[int, Obstacle]] = {}
         #: The functions and the types of exceptions that it has confirmed.
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
@@ -86,14 +89,12 @@ class Gaps:
         report = read_environment(result)
         if report is None or report.supervision is None:
             return self._is_isolated(result)
-        if self._needs_host(report):
-            return False
-        return index >= report.supervision.repeatable_from and not has_written_here(report)
+        return index >= report.supervision.repeatable_from and not self._needs_host(report)
 
     def judge_task(self, function: str, result: Result, bundle: Bundle, used: ContentRef) -> Obstacle | None:
         """Return the reason to discard a whole task. Otherwise, its calls may still have gaps."""
         report = read_environment(result) or EnvironmentReport(OWN_PYTHON)
-        verdict = FINDINGS.judge(result, bundle, used)
+        verdict = FINDINGS.judge(result, bundle, used, is_sharing=self.is_sharing)
         with self._lock:
             lacking = bundle.select_lacking(verdict.providers, report, used)
             gap = verdict.find_gap(math.inf) or (_add_packages(function, lacking, bundle) if lacking else None)
@@ -122,7 +123,7 @@ class Gaps:
         if gap is not None and gap.kind in (Kind.NETWORK, Kind.PATH):
             gap = blame_cache(report, gap)
         if self.can_repeat(result, index):
-            return gap or self._doubt_error(function, call, report, error)
+            return gap or self._question_error(function, call, report, error)
         if gap is None or not self._is_private:
             return None
         if is_unreturnable(error) and report.is_in_place:
@@ -132,52 +133,52 @@ class Gaps:
     def note_own_success(self, function: str, calls: Iterable[int]) -> None:
         """Stop offering a function if one of these calls has failed on a worker."""
         for call in calls:
-            if (gap := self._doubted.pop(call, None)) is not None:
+            if (gap := self._unconfirmed.pop(call, None)) is not None:
                 self.router.keep_call(function, gap)
 
     def note_own_error(self, function: str, calls: Iterable[int], error: BaseException) -> None:
         for call in calls:
-            if self._doubted.pop(call, None) is not None:
+            if self._unconfirmed.pop(call, None) is not None:
                 self._confirmed.add((function, type(error).__name__))
 
     def judge_files(self, result: Result, obstacle: Obstacle | None, index: int) -> Obstacle | None:
         """Return the gap for changes that cannot all be applied, if their attempt may be discarded."""
-        if obstacle is None or (obstacle.is_conflict and not self._is_sharing) or not self.can_repeat(result, index):
+        if obstacle is None or (obstacle.is_conflict and not self.is_sharing) or not self.can_repeat(result, index):
             return None
         return obstacle
 
-    def _doubt_error(
+    def _question_error(
         self, function: str, call: int, report: EnvironmentReport, error: BaseException
     ) -> Obstacle | None:
         """Return the reason to repeat a call that has failed without a known gap, if there is one."""
         if _is_foreign(error):
-            return reasons.WORKER_ERROR.about(_describe(error)) if self._is_sharing else None
+            return reasons.WORKER_ERROR.about(_describe(error)) if self.is_sharing else None
         if not self._needs_confirmation(function, error):
             return None
-        self._doubted[call] = blame_cache(report, reasons.UNCONFIRMED_ERROR.about(_describe(error)))
+        self._unconfirmed[call] = blame_cache(report, reasons.UNCONFIRMED_ERROR.about(_describe(error)))
         return reasons.SILENT
 
     def _needs_confirmation(self, function: str, error: BaseException) -> bool:
         """Return whether to repeat a call that has raised an exception. Its worker may lack state that is not found."""
-        if self._is_sharing or function in self.router.stopped:
+        if self.is_sharing or function in self.router.stopped:
             return True
         is_new = (function, type(error).__name__) not in self._confirmed
         return is_new and isinstance(error, Exception) and not self.router.is_ordered
 
     def _needs_host(self, report: EnvironmentReport) -> bool:
         """Return whether calls would not work here. If the own lane has their function too, they must."""
-        return not self._is_sharing and needs_host(report)
+        return not self.is_sharing and needs_host(report)
 
     def _clear(self, function: str, report: EnvironmentReport) -> None:
         """Tell workers that a report's findings need not stop a call."""
         if report.supervision is None or not (doubts := frozenset(report.supervision.doubts)):
             return
         earlier = self.clearance.findings if len(self.clearance.findings) < _MAX_CLEARED else frozenset()
-        self.clearance = Clearance(earlier | doubts, self.clearance.variables)
+        self.clearance = msgspec.structs.replace(self.clearance, findings=earlier | doubts)
         if report.supervision.is_stopped:
             self._stops[function].add(doubts)
             if len(self._stops[function]) > _MAX_NEEDLESS_STOPS:
-                self.router.keep_call(function, reasons.PARTIAL_REPORT._replace(is_final=True))
+                self.router.keep_call(function, reasons.NEEDLESS_STOPS)
 
 
 def _was_stopped(result: Result, report: EnvironmentReport) -> bool:

@@ -120,7 +120,8 @@ class SentPickledRoute(PickledRoute, SentRoute):
         report = read_environment(result)
         if result.status is Status.COMPLETED and (report is None or report.supervision is None):
             NOTICES.add(_UNSUPERVISED_NOTICE)
-        return FINDINGS.judge(result, self.bundle, self.code.bundle)
+        is_sharing = self.gaps is not None and self.gaps.is_sharing
+        return FINDINGS.judge(result, self.bundle, self.code.bundle, is_sharing=is_sharing)
 
     def review(self, result: Result) -> bool:
         """Inspect a result, unless it does not count."""

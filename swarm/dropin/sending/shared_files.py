@@ -6,6 +6,7 @@ import contextlib
 import os
 import sys
 import time
+import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -13,7 +14,7 @@ from typing import Final, NamedTuple
 from swarm.content.call_values import InputFile
 from swarm.content.file_archive import Action, Entry, Stored, build_leaves
 from swarm.content.manifest import ContentRef
-from swarm.dropin.files.listing import DIRECTORY, Stamp
+from swarm.dropin.files.listing import DIRECTORY, WITHHELD_PATHS, Stamp
 from swarm.dropin.files.snapshot import Snapshot, decide_files
 from swarm.dropin.files.tracking import Tracker
 from swarm.dropin.files.uploads import upload_archive
@@ -131,6 +132,9 @@ class FileUploader:
         code = set(self._list_code())
         new = {Path(path): one for path, one in decisions.items() if (path, one) not in _announced}
         _announced.update(decisions.items())
+        for path, decision in new.items():
+            if not decision.is_sent and path not in code:
+                WITHHELD_PATHS[zlib.crc32(bytes(path))] = str(path)
         for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
             NOTICES.add(message)
         if any(one.reason in (CREDENTIALS, KEY) and not one.is_sent for path, one in new.items() if path.is_file()):

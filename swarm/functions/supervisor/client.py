@@ -11,6 +11,7 @@ import pickle
 import signal
 import socket
 from threading import get_native_id
+from types import FrameType
 from typing import Any, Final
 
 import msgspec
@@ -23,6 +24,7 @@ from swarm.functions.supervisor.server import Server
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.supervisor.system_calls import build_filter
 from swarm.functions.supervisor.tracing import Stop, Tracer, install_filter, permit_tracer
+from swarm.functions.wrappers import get_package
 from swarm.process.platform import set_process_name
 
 __all__: list[str] = []
@@ -123,8 +125,9 @@ class Supervisor:
         _send(method)
         return pickle.loads(self._memory.reply)  # noqa: S301 -- a fork of this process has written it
 
-    def _on_stop_signal(self, *_args: object) -> None:
-        if self.is_recording:
+    def _on_stop_signal(self, _number: int, frame: FrameType | None) -> None:
+        """Interrupt the call, but not the code that is ending it. The signal is repeated."""
+        if self.is_recording and frame is not None and get_package(frame) not in ("contextlib", "swarm"):
             self.check_stopped()
 
     def _start(self, surroundings: Surroundings) -> None:

@@ -51,8 +51,6 @@ class Commands:
 
     def note_start(self, pid: int, path: str, arguments: Sequence[str], variables: Sequence[str]) -> None:
         """Note a program that exists, and is about to run."""
-        if self._surroundings.in_place is not None:
-            self._record.protect("run a command")
         name = os.path.basename(path)
         command = " ".join(arguments)
         self._started.add(name)
@@ -87,6 +85,7 @@ class Commands:
     def end_task(self) -> None:
         self._missed.clear()
         self._module_directories.clear()
+        self._searching.clear()
 
     def _note_variables(self, text: str) -> None:
         clearance = self._record.clearance

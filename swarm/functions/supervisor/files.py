@@ -10,8 +10,9 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from swarm.content.environment import TEMPORARY, Kind
+from swarm.content.file_uses import MEMBERS
 from swarm.functions.file_events import READING, Operation
-from swarm.functions.identities import identify_file, stamp_content
+from swarm.functions.identities import ANY_CONTENT, identify_file, may_share_disk, stamp_content
 from swarm.functions.spellings import has_other_spelling
 from swarm.functions.supervisor.record import Finding, Record, Refused
 from swarm.functions.supervisor.surroundings import Surroundings, Zone
@@ -20,9 +21,9 @@ __all__: list[str] = []
 
 #: Beyond this, the missing files with one directory and suffix are reported as a pattern.
 _MAX_SIMILAR: Final = 25
-#: The number of the host's own files that a process names.
-_MAX_HOST_PATHS: Final = 10
-#: The limit on the shared paths that one call reads, and on the other paths that a process remembers.
+#: The size of the sample of the host's own paths, in each directory such as ``/data/survey``.
+_MAX_HOST_PATHS: Final = 3
+#: The limit on the shared paths that one call reads, and on the others that one task misses.
 _MAX_PATHS: Final = 100_000
 _SHARED_LIBRARY: Final = re.compile(r"\.so(\.\d+)*$")
 #: These fail if the path exists.
@@ -66,11 +67,11 @@ class Files:
     """The paths in a record.
 
     Attributes:
-        appended: The user's files that guarded imports have opened for appending.
+        watched: The user's files that guarded imports have opened, and to which they must not write.
     """
 
     def __init__(self, surroundings: Surroundings, record: Record) -> None:
-        self.appended: Final[set[str]] = set()
+        self.watched: Final[set[str]] = set()
         self._surroundings: Final = surroundings
         self._record: Final = record
         self._uses: Final[dict[tuple[Operation, str], None]] = {}
@@ -78,7 +79,7 @@ class Files:
         self._has_strayed = False
         #: The paths that the task has missed, with the index of the call.
         self._missed: Final[dict[str, int]] = {}
-        self._host_paths: Final[set[str]] = set()
+        self._host_paths: Final[dict[tuple[str, ...], set[str]]] = collections.defaultdict(set)
         #: The outermost of the paths that calls have created, and that the caller will not get.
         self._created: Final[dict[str, _Created]] = {}
         self._new: Final[set[str]] = set()
@@ -135,10 +136,16 @@ class Files:
                     self._add_created(event)
                     return
                 self._add_effect(event)
-        elif view.layout.ignores_spelling and not os.path.lexists(event.path) and has_other_spelling(event.path):
-            self._record.add(Kind.SPELLING, event.path)
+        elif not os.access(event.path, os.F_OK):
+            self._note_missing_shared(event.path, ignores_spelling=view.layout.ignores_spelling)
         if is_change or len(self._uses) < _MAX_PATHS:
             self._uses[event.operation, event.path] = None
+
+    def _note_missing_shared(self, path: str, *, ignores_spelling: bool) -> None:
+        if ignores_spelling and has_other_spelling(path):
+            self._record.add(Kind.SPELLING, path)
+        while not os.path.lexists(path := os.path.dirname(path)):  # the caller may have withheld a whole directory
+            self._uses[Operation.TEST, path] = None
 
     def _note_unshared(self, event: Event, zone: Zone) -> None:
         path = event.path
@@ -153,7 +160,7 @@ class Files:
             self._note_missing(event)
         elif event.operation is Operation.LIST:
             self._note_listing(path, zone)
-        elif zone is Zone.HOST and event.operation is not Operation.TEST:
+        elif zone is Zone.HOST:
             self._note_host_path(path)
         if is_change and _will_change(event):
             self._note_change(event, zone, exists=exists)
@@ -166,7 +173,7 @@ class Files:
             self._add_missed(event.path)
 
     def _add_missed(self, path: str) -> None:
-        """Note a missing path. One that ends with a slash is the directory of a new file."""
+        """Note a missing path. It ends with a slash if it is the directory of a new file, or is a pattern."""
         if len(self._missed) >= _MAX_PATHS:
             self._record.add(Kind.UNOBSERVED, "it missed too many paths")
         elif not (_SHARED_LIBRARY.search(path) and self._surroundings.is_installed(path)):  # the loader tries many
@@ -176,18 +183,26 @@ class Files:
         surroundings = self._surroundings
         if zone is Zone.HOST and surroundings.is_installed(path) and not path.startswith(surroundings.libraries):
             return
-        if zone is Zone.HOST and not surroundings.is_sandbox:
+        if self._find_created(path):  # that may turn out to be a scratch directory
+            self._add_missed(path + MEMBERS)
+        elif zone is Zone.HOST and not surroundings.is_sandbox:
             self._record.add(Kind.HOST_PATH, f"{identify_file(path)}/{stamp_content(path)} {path}")
-        elif not (surroundings.is_hidden(path) and self._find_created(path)):
+        else:
             self._record.add(Kind.PATTERN, os.path.join(glob.escape(surroundings.shorten(path)), "*"))
 
     def _note_host_path(self, path: str) -> None:
-        if len(self._host_paths) < _MAX_HOST_PATHS and not (path.startswith("/usr/") or self._find_created(path)):
-            self._host_paths.add(path)
-            is_compared = os.path.isfile(path) and not self._surroundings.is_sandbox
-            self._record.add(
-                Kind.HOST_PATH, f"{identify_file(path)}/{stamp_content(path) if is_compared else ''} {path}"
-            )
+        surroundings = self._surroundings
+        sample = self._host_paths[tuple(os.path.dirname(path).split("/")[:3])]
+        if len(sample) >= _MAX_HOST_PATHS or path.startswith("/usr/") or self._find_created(path):
+            return
+        if surroundings.is_hosts_data(path):
+            stamp = stamp_content(path) if os.path.isfile(path) else ANY_CONTENT
+        elif surroundings.is_installed(path) and os.path.isfile(path):
+            stamp = ""
+        else:
+            return
+        sample.add(path)
+        self._record.add(Kind.HOST_PATH, f"{identify_file(path)}/{stamp} {path}")
 
     def _note_change(self, event: Event, zone: Zone, *, exists: bool) -> None:
         path = event.path
@@ -196,27 +211,36 @@ class Files:
             if event.operation is not Operation.CONNECT:  # a database is then opened for reading
                 self._record.add(Kind.READ_ONLY, self._surroundings.shorten(path))
             return
-        if zone is Zone.HOST or event.operation is Operation.MAKE_DIRECTORY or self._surroundings.is_hidden(path):
+        if zone is Zone.HOST or event.operation is Operation.MAKE_DIRECTORY or self._surroundings.is_cache(path):
             self._missed.pop(path, None)  # the test has only prepared for this
             self._missed.pop(f"{path}/", None)
         if top := self._find_created(path):
             self._new.add(top)
-        elif zone is Zone.HOST and (exists or event.operation is Operation.APPEND):
-            # A new file can be abandoned, but this cannot. The caller may even see the same directory.
-            if not self._surroundings.is_hidden(path):
+        elif zone is Zone.HOST and (exists or not self._can_abandon(event)):
+            if not self._surroundings.is_cache(path):
                 self._note_host_path(directory)
                 self._record.add(Kind.HOST_OUTPUT, f"{identify_file(directory)} {directory}")
                 self._add_effect(event)
         elif not exists or self._surroundings.view is None:
             self._add_created(event)
 
+    def _can_abandon(self, event: Event) -> bool:
+        """Return whether a new file on the host's disk cannot affect a repetition of its call on the caller."""
+        clearance = self._record.clearance
+        return clearance is None or self._is_scratch(event) or not may_share_disk(clearance.machine, event.path)
+
     def _add_effect(self, event: Event) -> None:
-        if self._record.state.is_guarded and os.path.lexists(event.path):
-            if event.operation is Operation.APPEND:  # a module may only be opening a log
-                self.appended.add(event.path)
-            elif event.operation is not Operation.SET_STATUS and not self._surroundings.is_hidden(event.path):
-                self._record.protect(f"change {os.path.relpath(event.path)}")
+        if self._record.state.is_guarded and not self._surroundings.is_cache(event.path):
+            self._protect(event)
         self._record.add_effect(event.path)
+
+    def _protect(self, event: Event) -> None:
+        # A module may only open a log, or read a database. A database may be mapped, so that is the last resort.
+        may_only_open = event.operation is Operation.CONNECT and self._record.clearance is None
+        if event.operation is Operation.APPEND or may_only_open:
+            self.watched.add(event.path)
+        elif event.operation is not Operation.SET_STATUS and os.path.lexists(event.path):
+            self._record.protect(f"change {os.path.relpath(event.path)}")
 
     def _is_scratch(self, event: Event) -> bool:
         directory, name = os.path.split(event.path)
@@ -243,9 +267,9 @@ class Files:
         if created.is_scratch or (is_private and name.startswith(TEMPORARY)):
             if not surroundings.is_sandbox:  # the caller knows a sandbox's directory for those
                 yield Kind.SCRATCH, f"{identify_file(path)} {path}"
-        elif "/." in name and (surroundings.is_hidden(path) or is_private):
+        elif surroundings.is_cache(path) or (is_private and "/." in name):
             return
-        elif not _has_file(path):
+        elif not (_has_file(path) or self._record.state.is_stopped):  # a repetition on this host would find it
             if os.path.isdir(path):
                 yield Kind.DIRECTORY, name
         elif surroundings.view is None and surroundings.in_place is None:
@@ -259,7 +283,14 @@ class Files:
         counts: collections.Counter[str] = collections.Counter()
         for missed, call in self._missed.items():
             path = missed.rstrip("/")
+            top = self._find_created(path)
+            if top is not None and not os.path.lexists(top):  # it was a scratch file
+                continue
             name = self._surroundings.shorten(path)
+            if name.endswith(MEMBERS):
+                if not self._surroundings.is_hidden(path):
+                    yield Finding(Kind.PATTERN, glob.escape(name.removesuffix(MEMBERS)) + MEMBERS, call)
+                continue
             if self._surroundings.is_hidden(path):
                 yield Finding(Kind.CACHE, name, call)
             if path != missed:

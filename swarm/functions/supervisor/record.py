@@ -47,15 +47,15 @@ class Record:
         self._findings: Final[dict[tuple[Kind, str], int]] = {}
         #: The findings that the caller has not cleared. They outlast their task, as a cached default may.
         self._doubts: Final[set[int]] = set()
-        self._settled = 0
+        self._repeatable_from = 0
         #: The process has come to a lasting effect. Until then, the caller need not clear anything.
-        self._may_stop = False
+        self._has_reached_effect = False
         #: The files and sockets of lasting effects, as ``/proc`` names them.
         self._handles: Final[set[str]] = set()
 
     def begin_task(self, clearance: Clearance | None) -> None:
         self.clearance = clearance
-        self._settled = 0
+        self._repeatable_from = 0
 
     def add(self, kind: Kind, name: str) -> None:
         if len(self._findings) <= MAX_OBSERVATIONS:  # one more makes the report partial
@@ -67,15 +67,15 @@ class Record:
 
     def add_effect(self, handle: str | None = None) -> None:
         """Note a lasting effect that is about to happen, or raise ``Refused``."""
-        is_first = self._settled <= self.state.call
+        is_first = self._repeatable_from <= self.state.call
         if is_first and self.clearance is not None:
-            self._may_stop = True
+            self._has_reached_effect = True
             self._collect()
             self.state.is_stopped |= bool(self._doubts)
         if self.state.is_stopped:
             raise Refused
         if not self.state.is_importing:
-            self._settled = self.state.call + 1
+            self._repeatable_from = self.state.call + 1
         if handle is not None:
             self._handles.add(handle)
             self.state.has_handles = True
@@ -97,8 +97,8 @@ class Record:
     def take(self) -> tuple[list[Finding], Supervision]:
         findings = self._collect()
         self._findings.clear()
-        doubts = tuple(itertools.islice(self._doubts, MAX_DOUBTS)) if self._may_stop else ()
-        return findings, Supervision(self._settled, self.state.is_stopped and self.refusal is None, doubts)
+        doubts = tuple(itertools.islice(self._doubts, MAX_DOUBTS)) if self._has_reached_effect else ()
+        return findings, Supervision(self._repeatable_from, self.state.is_stopped and self.refusal is None, doubts)
 
     def _collect(self) -> list[Finding]:
         findings = [Finding(*key, call) for key, call in self._findings.items()]

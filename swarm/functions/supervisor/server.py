@@ -11,6 +11,7 @@ import pickle
 import signal
 import struct
 import time
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -61,12 +62,9 @@ class Server:
         for thread in self._tracer.iter_stopped():
             if self._pid not in self._tracer.threads:  # a call has left a daemon, which cannot lose its filter
                 continue
-            try:
+            with contextlib.suppress(ProcessLookupError):  # the thread has been killed
                 self._handle(Stop(thread))
-            except Exception as exc:  # noqa: BLE001 -- the call goes on, but its record is incomplete
-                if getattr(exc, "errno", None) not in _HARMLESS_ERRORS:
-                    self._record.add(Kind.UNOBSERVED, f"a system call could not be examined ({exc})")
-            self._tracer.is_stepping = bool(self._files.appended) and self._memory.state.is_guarded
+            self._tracer.is_stepping = bool(self._files.watched) and self._memory.state.is_guarded
 
     def begin_task(self, clearance: Any) -> None:
         self._resolve_directory.cache_clear()
@@ -96,7 +94,7 @@ class Server:
 
     def _handle(self, stop: Stop) -> None:
         try:
-            self._dispatch(stop)
+            self._examine(stop)
         except Refused:
             stop.refuse()
             if self._memory.state.is_stopped and self._stopped_at is None:
@@ -104,6 +102,15 @@ class Server:
                 signal.signal(signal.SIGALRM, self._interrupt)
                 signal.setitimer(signal.ITIMER_REAL, _SIGNAL_INTERVAL_S, _SIGNAL_INTERVAL_S)
                 self._interrupt()
+
+    def _examine(self, stop: Stop) -> None:
+        try:
+            self._dispatch(stop)
+        except Refused:
+            raise
+        except Exception as exc:  # noqa: BLE001 -- the call goes on, but its record is incomplete
+            if getattr(exc, "errno", None) not in _HARMLESS_ERRORS:
+                self._note_unobserved(f"a system call could not be examined ({exc})")
 
     def _dispatch(self, stop: Stop) -> None:
         call = stop.call
@@ -128,13 +135,17 @@ class Server:
         assert call is not None  # noqa: S101
         if call.name == "ptrace":
             self._record.add(Kind.UNOBSERVED, "it ran a debugger, which cannot attach to a supervised process")
+        elif call.name == "kill":
+            if stop.get_integer(1) and self._is_other_program(stop.get_integer(0)):
+                self._record.protect("send a signal to another program")
+                self._record.add_effect()
         elif not call.operands:
-            self._sockets.note(call.name, stop, is_library=is_library)
+            self._sockets.note(call.name, stop, is_library=is_library, is_command=self._is_descendant(stop.thread))
         elif call not in WRITES:
             for operand in call.operands:
                 self._note_operand(stop, call.name, operand, is_library=is_library)
-        elif (path := _read_path(stop, call.operands[0])) in self._files.appended:
-            self._record.protect(f"append to {os.path.relpath(path)}")
+        elif (path := _read_path(stop, call.operands[0])) in self._files.watched:
+            self._record.protect(f"change {os.path.relpath(path)}")
 
     def _note_operand(self, stop: Stop, name: str, operand: Operand, *, is_library: bool) -> None:
         path = _read_path(stop, operand)
@@ -184,6 +195,12 @@ class Server:
 
     def _is_descendant(self, thread: int) -> bool:
         return thread != self._pid and not os.access(f"/proc/{self._pid}/task/{thread}", os.F_OK)
+
+    def _is_other_program(self, pid: int) -> bool:
+        if pid <= 0 or self._surroundings.is_sandbox:
+            return False
+        status = Path(f"/proc/{pid}/status").read_text()
+        return f"TracerPid:\t{os.getpid()}\n" not in status and "(zombie)" not in status
 
     def _list_descendants(self) -> list[int]:
         return list(filter(self._is_descendant, self._tracer.threads))

@@ -42,7 +42,7 @@ class Sockets:
         self._unreached: Final[set[str]] = set()
         record.sources.append(self._iter_findings)
 
-    def note(self, name: str, stop: Stop, *, is_library: bool) -> None:
+    def note(self, name: str, stop: Stop, *, is_library: bool, is_command: bool) -> None:
         """Add a system call to the record, or raise ``Refused``."""
         link = f"/proc/{stop.thread}/fd/{stop.get_integer(0)}"
         raw = _read_address(name, stop)
@@ -59,7 +59,7 @@ class Sockets:
             if find_listener(address) is None:
                 self._own.add(address)
         elif not address.removesuffix("/udp").endswith(f":{_DNS_PORT}"):
-            self._note_destination(address, handle, is_library=is_library)
+            self._note_destination(address, handle, is_library=is_library, is_command=is_command)
         elif self._surroundings.is_isolated:
             self._lookups[handle] = Finding(Kind.NETWORK, "a name server", self._record.state.call)
 
@@ -67,7 +67,7 @@ class Sockets:
         self._local.clear()
         self._lookups.clear()
 
-    def _note_destination(self, address: str, handle: str, *, is_library: bool) -> None:
+    def _note_destination(self, address: str, handle: str, *, is_library: bool, is_command: bool) -> None:
         if address.startswith((LOOPBACK, "/", "@")):
             if not self._note_local(address):
                 return
@@ -75,7 +75,9 @@ class Sockets:
             if not (is_library and address.endswith("/udp")):  # that is the usual way to find the own address
                 self._add_unreached(address.removesuffix("/udp"))
             return
-        if self._surroundings.in_place is not None and self._record.clearance is not None and not is_library:
+        # A module usually only opens a connection for its calls. If those cannot move, that is assumed.
+        is_doubtful = is_command or self._record.clearance is not None
+        if self._surroundings.in_place is not None and is_doubtful and not is_library:
             self._record.protect(f"connect to {address}")
         self._record.add_effect(handle)
 
@@ -86,7 +88,8 @@ class Sockets:
         listener = find_listener(address)
         if f"socket:[{listener}]" in self._own:
             return False
-        finding = Finding(Kind.LISTENER, f"{identify_listener(listener)} {address}", self._record.state.call)
+        name = address.removeprefix(self._surroundings.prefix)
+        finding = Finding(Kind.LISTENER, f"{identify_listener(listener)} {name}", self._record.state.call)
         if self._surroundings.is_isolated and address.startswith(LOOPBACK) and not address.endswith("/udp"):
             finding = finding._replace(kind=Kind.NETWORK, name=address)  # a caller of 0.5.0 knows only this form
         self._local.setdefault(address, finding)

@@ -12,7 +12,7 @@ from typing import Final
 
 import swarm
 from swarm.content.environment import HOME, TEMPORARY
-from swarm.content.layout import RESERVED_PATHS, find_root
+from swarm.content.layout import CACHE_NAME, RESERVED_PATHS, find_root
 from swarm.functions.in_place import InPlace
 from swarm.functions.network import is_isolated
 from swarm.functions.unshared import read_mounts
@@ -22,7 +22,8 @@ __all__: list[str] = []
 
 #: The kernel's files, and the system's settings, libraries and state.
 _MACHINE: Final = re.compile(
-    r"/(\.[^/]+|dev(?!/shm/)|dev/shm/sem\.[^/]+|etc|proc|run(?!/media/)|selinux|sys|var/(cache|db|lib|run)|nix/store"
+    r"/(\.[^/]+|dev(?!/shm/)|dev/shm/sem\.[^/]+|etc|proc|run(?!/media/|/user/)|selinux|sys|var/(cache|db|run)"
+    r"|var/lib/(dbus|sss)|nix/store"
     r"|(usr/(local/)?)?(etc|include|lib\d*|libexec|share/(font\w+|locale[\w-]*|terminfo|zoneinfo)))(/|$)"
 )
 #: The same in a home directory, and the directories that only hold the settings and caches of all programs.
@@ -68,7 +69,7 @@ class Surroundings:
         self._bundle: Final = os.path.dirname(self._code)
         self._home: Final = os.path.realpath(os.path.expanduser("~"))
         self._directory: Final = os.getcwd()
-        self._prefix: Final = view.prefix if view else ""
+        self.prefix: Final = view.prefix if view else ""
         self._mounts: Final = read_mounts().keys() - {"/", *_TEMPORARY_DIRECTORIES, "/dev", self._bundle}
         self._software: Final = list(map(os.path.realpath, self._list_software()))
 
@@ -104,11 +105,21 @@ class Surroundings:
             return HOME + path.removeprefix(self._home)
         if self.view is None and find_root(path, [self._bundle]):
             return os.path.relpath(path, self._code)
-        return path.removeprefix(self._prefix) or "/"
+        return path.removeprefix(self.prefix) or "/"
 
     def is_hidden(self, path: str) -> bool:
         """Return whether a path is where libraries keep their settings, caches and temporary files."""
         return self.shorten(path).startswith((f"{HOME}/.", f"{TEMPORARY}/")) and not self._is_in_project(path)
+
+    def is_cache(self, path: str) -> bool:
+        """Return whether a path is in a cache in the home directory. Whoever misses it there can create it again."""
+        return self.is_hidden(path) and any(map(CACHE_NAME.fullmatch, self.shorten(path).split("/")))
+
+    def is_hosts_data(self, path: str) -> bool:
+        """Return whether a path in ``Zone.HOST`` may stand for one of the caller's, and is not just the way to ours."""
+        if self.is_sandbox or self.is_installed(path) or self.is_cache(path):
+            return False
+        return not any(find_root(own, [path.rstrip("/")]) for own in (self._bundle, self.temporary, *self._software))
 
     def is_installed(self, path: str) -> bool:
         """Return whether a path is among the machine's or the environment's programs and their data."""
@@ -121,7 +132,7 @@ class Surroundings:
 
     def is_stray(self, path: str) -> bool:
         """Return whether a path on the host's disk is the absolute one of a file that is shared below a prefix."""
-        return self.view is not None and bool(self._prefix and find_root(self._prefix + path, self.view.layout.shared))
+        return self.view is not None and bool(self.prefix and find_root(self.prefix + path, self.view.layout.shared))
 
     def _is_in_project(self, path: str) -> bool:
         return self._directory != self._home and bool(find_root(path, [self._directory]))

@@ -107,6 +107,7 @@ FILTERED: Final = (
     SystemCall("sendto", 44, 206),
     SystemCall("sendmsg", 46, 211),
     SystemCall("sendmmsg", 307, 269),
+    SystemCall("kill", 62, 129),
     SystemCall("ptrace", 101, 117),
 )
 #: These are too frequent for the filter. They are seen only while the supervisor stops at every system call.

@@ -16,6 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.content.environment import Kind
+from swarm.functions.identities import identify_machine
 from swarm.functions.in_place import IN_PLACE_VARIABLE
 from tests.acceptance.harness import until
 from tests.package_index import write_files
@@ -28,7 +29,7 @@ from swarm.content.layout import Layout
 from swarm.functions.in_place import InPlace
 from swarm.functions.supervised import SupervisedObserver
 
-calls, cleared, imports = json.loads(sys.argv[1])
+calls, cleared, imports, machine = json.loads(sys.argv[1])
 shell, libc, top = subprocess.getoutput, ctypes.CDLL(None), os.getcwd()
 code = pathlib.Path(top).with_name("bundle") / "code"
 files = InPlace(Layout(directory=top, home=top), code)
@@ -36,7 +37,7 @@ files.is_shared = lambda path: path.startswith(top)
 observer = SupervisedObserver(code, None, files)
 observer.install()
 observer.start()
-observer.begin_task(None if cleared is None else Clearance(frozenset(cleared)), is_divisible=True)
+observer.begin_task(None if cleared is None else Clearance(frozenset(cleared), None, machine), is_divisible=True)
 values = []
 try:
     with observer.watch_imports():
@@ -62,8 +63,13 @@ def supervise(tmp_path):
     variables = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path / "home"), "TMPDIR": str(tmp_path / "host/tmp")}
     variables[IN_PLACE_VARIABLE] = json.dumps([[], "/dev/null"])
 
-    def supervise(*calls, cleared=(), imports="", exit_code=0):
-        command = [sys.executable, "-c", PROGRAM, json.dumps([list(map(textwrap.dedent, calls)), cleared, imports])]
+    def supervise(*calls, cleared=(), imports="", machine="", exit_code=0):
+        command = [
+            sys.executable,
+            "-c",
+            PROGRAM,
+            json.dumps([list(map(textwrap.dedent, calls)), cleared, imports, machine]),
+        ]
         done = subprocess.run(
             command, cwd=tmp_path / "shared", env=variables, capture_output=True, timeout=TEST_TIMEOUT_S, check=False
         )
@@ -93,6 +99,8 @@ def test_what_compiled_code_and_commands_miss_or_leave_is_found(supervise, tmp_p
         "shell('sh outer.sh')": [(Kind.VARIABLE, "INNER=")],
         "shell('cat ~/.settings')": [(Kind.PATH, "~/.settings")],
         "shell('cp old ../host/new')": [(Kind.HOST_OUTPUT, "host")],
+        "shell('echo row >> $TMPDIR/rows')": [(Kind.HOST_OUTPUT, "host/tmp")],
+        "sqlite3.connect('../home/.db').close()": [(Kind.HOST_OUTPUT, "home")],
         "os.mkdir('../host/empty')": [(Kind.DIRECTORY, "host/empty")],
         "socket.socket(socket.AF_UNIX).connect_ex('server')": [(Kind.LISTENER, "shared/server")],
     }
@@ -110,8 +118,9 @@ def test_what_belongs_to_the_machine_or_to_the_call_is_no_finding(supervise):
         "server = socket.create_server(('127.0.0.1', 0)); socket.create_connection(server.getsockname())",
         "os.path.realpath('../host/script.py'); __import__('linecache').getline(top + '/../host/script.py', 1)",
         "os.makedirs('.', exist_ok=True)",
+        "shell('mkdir ../host/job; cat ../host/job/absent ../host/job/*; rm -r ../host/job; ls ../host/job')",
     )
-    assert (task.found, task.repeatable_from, task.values) == (set(), 0, [None] * 7)
+    assert (task.found, task.repeatable_from, task.values) == (set(), 0, [None] * 8)
 
 
 @pytest.mark.parametrize(
@@ -139,6 +148,20 @@ def test_a_call_that_cannot_move_is_never_stopped(supervise):
     assert (task.values, task.repeatable_from, list(task.first_calls.values())) == ([None, None], 2, [1])
 
 
+def test_a_stop_leaves_nothing_unreported_that_a_repetition_could_find(supervise, tmp_path):
+    call = "os.mkdir('../host/claim'); os.path.exists('../host/input'); open('new', 'w')"
+    assert supervise(call, machine=identify_machine()).values == [STOPPED]
+    assert not (tmp_path / "host/claim").exists()
+    assert (Kind.HOST_OUTPUT, "host") in supervise(call).found
+
+
+def test_an_import_may_read_a_database_if_calls_cannot_move(supervise):
+    imports = "sqlite3.connect('base').execute('{}')"
+    supervise(imports.format("CREATE TABLE rows (a)"))
+    assert "would change base" in supervise(imports=imports.format("DROP TABLE rows"), cleared=None).values[0]
+    assert supervise("pass", imports=imports.format("SELECT * FROM rows"), cleared=None).values == [None]
+
+
 def test_a_file_that_stays_open_is_an_effect_of_later_calls(supervise):
     assert supervise("log = open('log', 'a')", "pass", "log.close()", "pass").repeatable_from == 3
 
@@ -159,9 +182,9 @@ def test_a_local_server_gets_no_connection_until_the_caller_has_cleared_it(super
     [
         ("sqlite3.connect('old')", "change old"),
         ("libc.truncate(b'old', 0)", "change old"),
-        ("print('started', file=open('old', 'a'))", "append to old"),
-        ("os.system('true')", "run a command"),
-        ("log = open('old', 'a'); os.makedirs('out', exist_ok=True); open('old').read()", None),
+        ("print('started', file=open('old', 'a'))", "change old"),
+        ("os.system('rm old')", "change old"),
+        ("log = open('old', 'a'); os.makedirs('out', exist_ok=True); shell('cat old')", None),
     ],
 )
 def test_a_repeated_import_changes_no_data(supervise, tmp_path, imports, action):

@@ -1,0 +1,78 @@
+"""Gaps on a host that is not isolated. ``scripts/checks/gaps`` has real libraries, and a host of another user."""
+
+import sys
+
+import pytest
+
+from tests.acceptance.lab_hosts.caller import Caller
+from tests.acceptance.test_hosts import run
+
+#: The variable looks secret, so the host does not get it.
+HOST = "env -u SORT_KEY SWARM_PROCESSES=1"
+PROGRAM = """
+import multiprocessing, os, sys, time
+
+def log(command, number):
+    time.sleep(0.1)
+    os.system(command.format(number))
+
+def probe(number):
+    log("command -v absent-everywhere; echo {} >> probed", number)
+
+def sort(number):
+    log("echo {} $SORT_KEY >> sorted", number)
+
+pools = sys.modules["swarm.dropin.counts"].POOLS
+with multiprocessing.Pool(2) as pool:
+"""
+#: It runs a command that may not use ptrace, as in some containers.
+CONFINE = """
+import os, struct, sys
+from swarm.functions.supervisor.system_calls import FILTERED
+from swarm.functions.supervisor.tracing import install_filter
+(ptrace,) = (call.number for call in FILTERED if call.name == "ptrace")
+code = [(0x20, 0, 0, 0), (0x15, 0, 1, ptrace), (6, 0, 0, 0x50001), (6, 0, 0, 0x7FFF0000)]
+install_filter(b"".join(struct.pack("HBBI", *one) for one in code))
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
+
+
+@pytest.fixture
+def caller(tmp_path):
+    return Caller(tmp_path, {"SORT_KEY": "name"}, files=0)
+
+
+def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
+    source = f"""{PROGRAM}
+    for function, outcome in ((probe, pools.applied), (sort, pools.staying)):
+        count = 0
+        while not outcome:
+            pool.map(function, range(count, count := count + 50))
+        print(count)
+"""
+    done = run(caller, "--on", HOST, "main.py", files={"main.py": source})
+
+    for name, line, count in zip(("probed", "sorted"), ("{}", "{} name"), done.stdout.split(), strict=True):
+        assert sorted((caller.directory / name).read_text().splitlines()) == sorted(map(line.format, range(int(count))))
+    assert "SORT_KEY" in done.stderr
+    assert "probe()" not in done.stderr
+    assert "may be wrong" not in done.stderr
+
+
+def test_the_summary_names_the_calls_that_cannot_move(caller):
+    source = f"{PROGRAM}    pool.apply(probe, [0]), pool.map(sort, [1, 2])"
+
+    done = run(caller, "--on", HOST, "--no-local", "main.py", files={"main.py": source})
+
+    assert done.returncode == 0
+    summary = done.stderr.partition("Results may be wrong.")[2].splitlines()
+    assert [line for line in summary if "main." in line] == ["  main.sort(1): SORT_KEY", "  main.sort(2): SORT_KEY"]
+
+
+def test_a_host_that_forbids_the_supervisor_works_and_says_so_once(caller):
+    files = {"main.py": f"{PROGRAM}    pool.map(probe, [1, 1])", "confine.py": CONFINE}
+
+    done = run(caller, "--on", f"{HOST} {sys.executable} confine.py", "--no-local", "main.py", files=files)
+
+    assert (caller.directory / "probed").read_text() == "1\n1\n", done.stderr
+    assert done.stderr.count("A worker cannot see") == 1
