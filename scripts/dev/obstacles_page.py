@@ -22,6 +22,9 @@ def obstacles() -> Iterator[str]:
 
 def _tabulate(heading: str, records: list[Obstacle]) -> Iterator[str]:
     yield f"| {heading} | Remedy |\n|---|---|"
+    causes: dict[str, list[str]] = {}
     for record in records:
         cause = record.headline.removeprefix("its pool uses ").removesuffix(" (…)")
-        yield f"| {cause} | {' '.join(record.remedy.split())} |".replace("__", r"\_\_")
+        causes.setdefault(" ".join(record.remedy.split()), []).append(cause)
+    for remedy, texts in causes.items():
+        yield f"| {'<br>'.join(texts)} | {remedy} |".replace("__", r"\_\_")

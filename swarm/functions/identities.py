@@ -43,6 +43,11 @@ def has_file(identity: str, path: str) -> bool:
     return own != NOTHING and (identity in (own, own.rpartition(":")[2]) or own == identity.rpartition(":")[2])
 
 
+def has_disk(identity: str, path: str) -> bool:
+    """Return whether a path is on the disk on which another machine has identified a file."""
+    return identity.rpartition(":")[0] == identify_file(path).rpartition(":")[0]
+
+
 def may_share_disk(machine: str, path: str) -> bool:
     """Return whether another machine may see a path, given its result of ``identify_machine``."""
     return machine == identify_machine() or find_root(path, _list_network_mounts()) is not None

@@ -32,6 +32,7 @@ from swarm.functions.identities import (
     LOOPBACK,
     NOTHING,
     find_listener,
+    has_disk,
     has_file,
     identify_listener,
     stamp_content,
@@ -167,8 +168,8 @@ def _judge_host_path(description: str, path: str) -> Obstacle | None:
     identity, _, stamp = description.partition("/")
     if not stamp or has_file(identity, path):
         return None
-    if not os.path.lexists(path):  # a discarded attempt may have left it there
-        return reasons.HOST_ONLY.about(escape_line(path))
+    if not os.path.lexists(path):  # a discarded attempt may have left it there, unless a call has removed it here
+        return None if has_disk(identity, os.path.dirname(path)) else reasons.HOST_ONLY.about(escape_line(path))
     if stamp in (ANY_CONTENT, stamp_content(path)):
         return None
     return reasons.OTHER_COPY.about(escape_line(show_path(path)))

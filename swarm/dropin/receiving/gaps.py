@@ -167,7 +167,7 @@ class Gaps:
 
     def _needs_host(self, report: EnvironmentReport) -> bool:
         """Return whether calls would not work here. If the own lane has their function too, they must."""
-        return not self.is_sharing and needs_host(report)
+        return not self.is_sharing and report.supervision is not None and needs_host(report)
 
     def _clear(self, function: str, report: EnvironmentReport) -> None:
         """Tell workers that a report's findings need not stop a call."""

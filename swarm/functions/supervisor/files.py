@@ -6,7 +6,8 @@ import collections
 import glob
 import os
 import re
-from collections.abc import Iterator
+import sys
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from swarm.content.environment import TEMPORARY, Kind
@@ -25,6 +26,8 @@ _MAX_SIMILAR: Final = 25
 _MAX_HOST_PATHS: Final = 3
 #: The limit on the shared paths that one call reads, and on the others that one task misses.
 _MAX_PATHS: Final = 100_000
+#: The caller has its own versions of these.
+_SYSTEM: Final = ("/bin/", "/usr/", f"{sys.base_prefix}/")
 _SHARED_LIBRARY: Final = re.compile(r"\.so(\.\d+)*$")
 #: These fail if the path exists.
 _EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY})
@@ -83,11 +86,17 @@ class Files:
         #: The outermost of the paths that calls have created, and that the caller will not get.
         self._created: Final[dict[str, _Created]] = {}
         self._new: Final[set[str]] = set()
+        #: The host's paths that calls have changed for good. The caller judges each once, by its directory.
+        self._lasting: Final[set[str]] = set()
         record.sources.append(self._iter_missed)
 
     def note(self, event: Event) -> None:
         """Add an event to the record, or raise ``Refused``."""
         zone = self._surroundings.locate(event.path)
+        if zone is Zone.HOST and _find_top(event.path, self._lasting):
+            if event.operation not in READING:
+                self._add_effect(event)
+            return
         if zone is Zone.MACHINE:
             return
         if zone is Zone.SHARED:
@@ -113,6 +122,7 @@ class Files:
             if os.path.dirname(path) == self._surroundings.temporary:
                 findings.append(Finding(Kind.REMOVED, os.path.basename(path), 0))
         self._new.clear()
+        self._lasting.clear()
         self._missed.clear()
         return findings
 
@@ -193,7 +203,7 @@ class Files:
     def _note_host_path(self, path: str) -> None:
         surroundings = self._surroundings
         sample = self._host_paths[tuple(os.path.dirname(path).split("/")[:3])]
-        if len(sample) >= _MAX_HOST_PATHS or path.startswith("/usr/") or self._find_created(path):
+        if len(sample) >= _MAX_HOST_PATHS or path.startswith(_SYSTEM) or self._find_created(path):
             return
         if surroundings.is_hosts_data(path):
             stamp = stamp_content(path) if os.path.isfile(path) else ANY_CONTENT
@@ -221,6 +231,7 @@ class Files:
                 self._note_host_path(directory)
                 self._record.add(Kind.HOST_OUTPUT, f"{identify_file(directory)} {directory}")
                 self._add_effect(event)
+                self._lasting.add(path)
         elif not exists or self._surroundings.view is None:
             self._add_created(event)
 
@@ -254,11 +265,7 @@ class Files:
             self._new.add(event.path)
 
     def _find_created(self, path: str) -> str | None:
-        while self._created and path:
-            if path in self._created:
-                return path
-            path = path.rpartition("/")[0]
-        return None
+        return _find_top(path, self._created)
 
     def _describe_leftover(self, path: str, created: _Created) -> Iterator[tuple[Kind, str]]:
         surroundings = self._surroundings
@@ -301,6 +308,15 @@ class Files:
                 yield Finding(Kind.PATH, name, call)
             elif counts[pattern] == _MAX_SIMILAR + 1:
                 yield Finding(Kind.PATTERN, pattern, call)
+
+
+def _find_top(path: str, tops: Collection[str]) -> str | None:
+    """Return the one of many paths that is, or contains, another."""
+    while tops and path:
+        if path in tops:
+            return path
+        path = path.rpartition("/")[0]
+    return None
 
 
 def _will_change(event: Event) -> bool:

@@ -119,7 +119,8 @@ class Surroundings:
         """Return whether a path in ``Zone.HOST`` may stand for one of the caller's, and is not just the way to ours."""
         if self.is_sandbox or self.is_installed(path) or self.is_cache(path):
             return False
-        return not any(find_root(own, [path.rstrip("/")]) for own in (self._bundle, self.temporary, *self._software))
+        ours = (self._bundle, self.temporary, *_TEMPORARY_DIRECTORIES, *self._software)
+        return not any(f"{own}/".startswith(os.path.join(path, "")) for own in ours)
 
     def is_installed(self, path: str) -> bool:
         """Return whether a path is among the machine's or the environment's programs and their data."""

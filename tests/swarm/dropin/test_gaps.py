@@ -1,16 +1,16 @@
 """The confirmation of workers' exceptions, and the warnings that depend on where calls run."""
 
 import os
-import pickle
 import random
 import subprocess
-import tempfile
 from pathlib import Path
 
 import psutil
 import pytest
 
 from swarm.api.results import Result
+from swarm.content.call_reports import encode_report
+from swarm.content.environment import EnvironmentReport, Kind, Supervision
 from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
@@ -48,12 +48,15 @@ def test_a_function_stays_here_once_a_call_has_failed_only_on_a_worker():
     assert gaps.router.stopped == {"f"}
 
 
-def test_a_temporary_file_among_the_arguments_is_the_likely_cause(caplog):
-    gaps = create_gaps()
-    gaps.judge_error("tile", 1, FAILURE, AttributeError())
-    with tempfile.TemporaryDirectory() as directory:
-        gaps.note_own_success("tile", [1], [pickle.dumps(f"{directory}/scene.vrt")])
-    assert "Its arguments name a temporary file." in caplog.text
+@pytest.mark.parametrize("is_sharing", [False, True])
+def test_a_supervised_call_is_repeated_unless_it_has_had_an_effect_or_needs_its_host(is_sharing):
+    def can_repeat(index, *observations):
+        report = EnvironmentReport("3.11", observations, supervision=Supervision(repeatable_from=1))
+        result = Result(task="task", urls=(), status=Status.FAILED, report=encode_report(None, "", environment=report))
+        return create_gaps(is_isolated=False, is_sharing=is_sharing).can_repeat(result, index)
+
+    assert (can_repeat(0), can_repeat(1)) == (False, True)
+    assert can_repeat(1, (Kind.HOST_PATH, "1/ /only/on/the/host")) == is_sharing
 
 
 @pytest.mark.parametrize("options", [{"is_isolated": False}, {"is_ordered": True}])

@@ -155,6 +155,13 @@ def test_a_stop_leaves_nothing_unreported_that_a_repetition_could_find(supervise
     assert (Kind.HOST_OUTPUT, "host") in supervise(call).found
 
 
+def test_a_disk_that_the_caller_may_see_is_cleared_once(supervise):
+    calls = [f"shell('cd ../host; mkdir {n}; echo > {n}/file; cat {n}/*; rm -r {n}')" for n in range(2)]
+    stopped = supervise(*calls, machine=identify_machine())
+    task = supervise(*calls, machine=identify_machine(), cleared=stopped.doubts)
+    assert (task.values, task.found, task.repeatable_from) == ([None, None], {(Kind.HOST_OUTPUT, "host")}, 2)
+
+
 def test_an_import_may_read_a_database_if_calls_cannot_move(supervise):
     imports = "sqlite3.connect('base').execute('{}')"
     supervise(imports.format("CREATE TABLE rows (a)"))
