@@ -20,6 +20,7 @@ from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.private_directories import delete_unneeded, derive_result_key, note_journal, reserve_directory
+from swarm.process.retention import note_working_copy
 
 if TYPE_CHECKING:
     from rendezvous.private_root import HostsApi
@@ -61,6 +62,7 @@ class _Root:
 
     def __init__(self, directory: Path) -> None:
         self.result_key = secrets.token_hex()
+        self._directory: Final = directory
         self._data = directory / "root"
         self._socket: Final = str(directory / "workers")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
@@ -77,6 +79,8 @@ class _Root:
                 from rendezvous.private_root import serve_hub
 
                 async with open_working_copy(self._data, hub.messages.say_once, ended) as data:
+                    if data != self._data:
+                        note_working_copy(self._directory, self._data, data)
                     await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
             hub.messages.say(f"The root for --on has failed: {exc}", _DISK_HINT)

@@ -10,13 +10,14 @@ import contextlib
 import os
 import shutil
 import sqlite3
+import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Final
 
 from swarm.process.disks import open_local_directory, supports_sqlite
-from swarm.process.locks import locate_local_lock, try_lock
+from swarm.process.locks import locate_local_lock, try_lock, try_lock_path
 
 __all__: list[str] = []
 
@@ -26,6 +27,8 @@ _PAUSE_FACTOR: Final = 20
 _UNLOCK_INTERVAL_S: Final = 0.05
 #: It names the latest copy. Machines may not share locks, so an earlier copy must notice that it has been replaced.
 _OWNER_FILE: Final = "copy-id"
+#: That of ``swarm.storage.blocks``, which a hub imports only after it has connected.
+_INDEX_FILE: Final = "index.sqlite"
 _PARTIAL: Final = ".partial"
 
 
@@ -42,6 +45,7 @@ async def open_working_copy(directory: Path, warn: Callable[[str], None], ended:
     with lock_path.open("w") as lock:
         while not try_lock(lock):  # noqa: ASYNC110 -- the previous program's root is still stopping
             await asyncio.sleep(_UNLOCK_INTERVAL_S)
+        await asyncio.to_thread(remove_abandoned, parent, lock_path.parent)
         copy = WorkingCopy(directory, parent / lock_path.name)
         await asyncio.to_thread(copy.restore)
         saving = asyncio.create_task(_keep_saving(copy, warn, ended))
@@ -50,7 +54,15 @@ async def open_working_copy(directory: Path, warn: Callable[[str], None], ended:
             await saving
         finally:
             saving.cancel()
-            shutil.rmtree(copy.path, ignore_errors=True)
+            copy.remove()
+
+
+def remove_abandoned(copies: Path, locks: Path) -> None:
+    """Remove the copies that killed hubs have left. A running hub holds the lock with its copy's name."""
+    for path in copies.iterdir():
+        with contextlib.suppress(OSError), try_lock_path(locks / path.name, "w") as is_locked:
+            if is_locked:
+                shutil.rmtree(path)
 
 
 async def _keep_saving(copy: WorkingCopy, warn: Callable[[str], None], ended: asyncio.Event) -> None:
@@ -76,38 +88,62 @@ class WorkingCopy:
         self._id: Final = os.urandom(8).hex()
         #: The stamp that each file had when it was last copied.
         self._saved: Final[dict[Path, object]] = {}
+        self._lock: Final = threading.Lock()
 
     def restore(self) -> None:
-        shutil.rmtree(self.path, ignore_errors=True)  # an earlier hub may have been killed
+        self.remove()  # an earlier hub may have been killed
         self.path.mkdir(mode=0o700)
         with contextlib.suppress(OSError):  # the quota is used up, which ``save`` reports
             self._claim()
         for name in _list_files(self._original):
-            _copy_file(self._original / name, self.path / name)
-            self._saved[name] = _read_stamp(self.path / name)
+            with contextlib.suppress(FileNotFoundError):  # another machine has just deleted it
+                _copy_file(self._original / name, self.path / name)
+                self._saved[name] = _read_stamp(self.path / name)
+
+    def remove(self) -> None:
+        """Delete the copy, after waiting for a thread that is saving it."""
+        with self._lock:
+            shutil.rmtree(self.path, ignore_errors=True)
 
     def save(self) -> None:
         """Copy what has changed, while the root runs. If that is interrupted, the original remains usable."""
+        with self._lock:
+            self._check_owner()
+            missing = self._saved.keys() - _list_files(self.path)
+            if any(name.suffix == ".sqlite" for name in missing):
+                raise OSError(f"files have been deleted from {self.path}")
+            databases = self._copy_changes()
+            for name in missing:
+                index = name.parent.parent / _INDEX_FILE
+                if name.suffix != ".pack" or index not in databases:
+                    continue
+                if not _lists_pack(self.path / f"{index}{_PARTIAL}", name):  # otherwise, a cleaner has deleted it
+                    (self._original / name).unlink(missing_ok=True)
+                    del self._saved[name]
+
+    def _check_owner(self) -> None:
         owner = self._original / _OWNER_FILE
         if not owner.exists() or not owner.read_text():
             self._saved.clear()
             self._claim()
         if owner.read_text() != self._id:
             raise OSError("the same command has been started on another machine")
+
+    def _copy_changes(self) -> list[Path]:
+        """Copy the changed files to the original, and return the databases among them."""
         # The ledger refers to the index, and that to the packs. So they are read in this order, and written in reverse.
         databases = self._list_changed(are_databases=True)
         for name in databases:
             _back_up(self.path / name, self.path / f"{name}{_PARTIAL}")
         for name, stamp in self._list_changed(are_databases=False).items():
-            _copy_file(self.path / name, self._original / name)
-            self._saved[name] = stamp
+            with contextlib.suppress(FileNotFoundError):  # the root has just deleted it
+                _copy_file(self.path / name, self._original / name)
+                self._saved[name] = stamp
         for name in reversed(databases):
             (self._original / f"{name}-wal").unlink(missing_ok=True)  # a root that ran there may have left it
             _copy_file(self.path / f"{name}{_PARTIAL}", self._original / name)
             self._saved[name] = databases[name]
-        for name in self._saved.keys() - _list_files(self.path):
-            (self._original / name).unlink(missing_ok=True)
-            del self._saved[name]
+        return list(databases)
 
     def _claim(self) -> None:
         self._original.mkdir(mode=0o700, exist_ok=True)
@@ -135,9 +171,15 @@ def _read_stamp(path: Path) -> object:
     return stamp
 
 
+def _lists_pack(index: Path, pack: Path) -> bool:
+    with contextlib.closing(sqlite3.connect(index)) as database:
+        return bool(database.execute("SELECT 1 FROM packs WHERE id = ?", (int(pack.stem, 16),)).fetchall())
+
+
 def _back_up(database: Path, target: Path) -> None:
     target.unlink(missing_ok=True)
-    with contextlib.closing(sqlite3.connect(database)) as source, contextlib.closing(sqlite3.connect(target)) as copy:
+    source = sqlite3.connect(f"{database.as_uri()}?mode=rw", uri=True)  # a missing one must not be saved as empty
+    with contextlib.closing(source), contextlib.closing(sqlite3.connect(target)) as copy:
         copy.execute("PRAGMA synchronous=OFF")
         source.backup(copy)
 
@@ -146,8 +188,7 @@ def _copy_file(source: Path, target: Path) -> None:
     partial = Path(f"{target}{_PARTIAL}")
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
-        with contextlib.suppress(FileNotFoundError):  # the root has just deleted it
-            shutil.copy(source, partial)
-            partial.replace(target)
+        shutil.copy(source, partial)
+        partial.replace(target)
     finally:
         partial.unlink(missing_ok=True)

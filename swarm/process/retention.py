@@ -37,6 +37,9 @@ _VALIDITY: Final = 200
 #: The same for a private root, which can grow at the speed of the network.
 _ROOT_VALIDITY: Final = 30
 _ROOT_SHARE: Final = 0.1
+#: The links to a root's working copy and to the directory in which that is saved.
+_COPY_LINK: Final = "working-copy"
+_ORIGINAL_LINK: Final = "original"
 
 #: The size of everything but one journal. Forks inherit it, so that a new process need not measure.
 _others: Final = SimpleNamespace(journal=None, size_bytes=0, valid_until=0.0)
@@ -144,13 +147,27 @@ class RootAllowance:
         started_at = time.monotonic()
         if self._has_room and started_at >= self._valid_until:
             roots_bytes = measure_tree(_locate_state() / PRIVATE_ROOTS) + measure_tree(self._temporary)
+            copy = f"{self._temporary}/{_COPY_LINK}/"  # with the slash, the link is followed
+            copy_bytes = measure_tree(copy)
+            roots_bytes += max(0, copy_bytes - measure_tree(f"{self._temporary}/{_ORIGINAL_LINK}/"))
             used_bytes = roots_bytes + measure_tree(_locate_state() / JOURNALS)
             if self._first_bytes is None:
                 self._first_bytes = roots_bytes
-            limit_bytes = read_chosen_limit() or _compute_default_limit(used_bytes)
-            self._has_room = used_bytes < limit_bytes or roots_bytes - self._first_bytes < limit_bytes * _ROOT_SHARE
+            grown_bytes = roots_bytes - self._first_bytes
+            self._has_room = _fits(_locate_state(), used_bytes, grown_bytes) and _fits(copy, copy_bytes, grown_bytes)
             self._valid_until = started_at + (time.monotonic() - started_at) * _ROOT_VALIDITY
         return self._has_room
+
+
+def _fits(directory: str | Path, used_bytes: int, grown_bytes: int) -> bool:
+    limit_bytes = read_chosen_limit() or _compute_default_limit(directory, used_bytes)
+    return used_bytes < limit_bytes or grown_bytes < limit_bytes * _ROOT_SHARE
+
+
+def note_working_copy(temporary: Path, original: Path, copy: Path) -> None:
+    """Let a ``RootAllowance`` measure a working copy, which has its own disk and grows even if it cannot be saved."""
+    (temporary / _ORIGINAL_LINK).symlink_to(original)
+    (temporary / _COPY_LINK).symlink_to(copy)
 
 
 @functools.cache
@@ -162,12 +179,12 @@ def get_root_allowance(temporary: str) -> RootAllowance:
 def _compute_limit(used_bytes: int) -> int:
     if (chosen := read_chosen_limit()) is not None:
         return chosen
-    return _compute_default_limit(used_bytes)
+    return _compute_default_limit(_locate_state(), used_bytes)
 
 
-def _compute_default_limit(used_bytes: int) -> int:
+def _compute_default_limit(directory: str | Path, used_bytes: int) -> int:
     with contextlib.suppress(OSError):
-        disk = os.statvfs(_locate_state())
+        disk = os.statvfs(directory)
         return min(_DEFAULT_LIMIT_BYTES, int((disk.f_bavail * disk.f_frsize + used_bytes) * _MAX_DISK_SHARE))
     return _DEFAULT_LIMIT_BYTES
 
