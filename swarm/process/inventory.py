@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import csv
 import os
 from pathlib import Path
 from typing import Final
@@ -19,11 +20,25 @@ def record_files(directory: Path) -> None:
 
 
 def has_lost_files(directory: Path) -> bool:
-    """Return whether a directory is known to have had more files."""
+    """Return whether a directory is known to have had more files. An intact one without a record gets one."""
     try:
         return int((directory / COUNT_FILE).read_text()) > _count_files(directory)
     except (OSError, ValueError):
+        if not all(map(_is_package_complete, directory.rglob("*.dist-info"))):
+            return True
+    record_files(directory)
+    return False
+
+
+def _is_package_complete(metadata: Path) -> bool:
+    """Return whether a package has the files that its installer has listed, apart from scripts and bytecode."""
+    try:
+        with (metadata / "RECORD").open(encoding="utf-8", newline="") as file:
+            names = [row[0] for row in csv.reader(file) if row]
+    except (OSError, ValueError, csv.Error):
         return False
+    needed = [name for name in names if not name.startswith("..") and not name.endswith(".pyc")]
+    return all(os.path.lexists(metadata.parent / name) for name in needed)
 
 
 def _count_files(directory: Path) -> int:
