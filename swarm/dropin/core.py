@@ -113,6 +113,7 @@ class Core:
             processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool
         )
         self.own.uses_loky |= has_own_pool
+        self.own.on_run = functools.cache(functools.partial(warn_of_login_node, options))
         self._preparer: Final = Preparer(self._pool, self.own, self._program)
         self._lock: Final = threading.RLock()
         self._replay: Replay | None = None
@@ -360,7 +361,7 @@ class Core:
         except ConfigurationError:
             self._error = reason  # a later call would lack the globals that were refused
             raise
-        warn_of_login_node(self._pool.options)
+        warn_of_login_node(self._pool.options)  # the initializer runs before any call
         self.starts_here = True
         if not self.own.uses_loky:
             self.own.wake()

@@ -11,6 +11,7 @@ from typing import Final
 
 from swarm.api.login import has_login
 from swarm.dropin.hosts.client import HUBS, Hub, get_own_installation
+from swarm.dropin.hosts.places import add_srun_defaults
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.formatting import shell
@@ -69,11 +70,14 @@ def open_hub(options: Options) -> Hub:
 
 
 def warn_of_login_node(options: Options) -> None:
-    """Say how to avoid it if a pool is about to run on a cluster's login node."""
+    """Say how to avoid it if calls are about to run on a cluster's login node."""
     queued = [place for place in options.places if place.is_queued_here]
     is_compute_node = "SLURMD_NODENAME" in os.environ
-    if queued and not is_compute_node:
-        command = shell.join([*queued[0].words, "python", *sys.orig_argv[1:]])
+    if queued and not is_compute_node and not LAUNCH.is_local:
+        words = queued[0].words
+        if "SLURM_JOB_ID" in os.environ:  # under salloc, srun would start the program once for each task
+            words = add_srun_defaults(words, ["--nodes=1"])
+        command = shell.join([*words, "python", *sys.orig_argv[1:]])
         NOTICES.add(f"This machine is a login node. To run the whole program in a job instead, use:\n  {command}")
 
 

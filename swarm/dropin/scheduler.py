@@ -231,8 +231,10 @@ class Scheduler:
     def poll(self) -> None:
         """Do what is due about once a second while there is a job."""
         self.cancel_unwanted()
+        with self._lock:
+            waiting = len(self._waiting) if any(map(can_start_elsewhere, self._waiting)) else 0
         for lane in self._lanes:
-            lane.poll(self._finished, self._finished + self.unfinished)
+            lane.poll(self._finished, self._finished + self.unfinished, waiting)
         self._advance()
         for lane in self._lanes:
             lane.use_idle()

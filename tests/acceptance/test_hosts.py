@@ -216,7 +216,7 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
         with swarm.ProcessPoolExecutor(on="env SWARM_PROCESSES=1", with_local=False) as pool:
             print(pool.submit(abs, -1).result())
             (hub,) = HUBS.values()
-            key = hub.log_in(None)["SWARM_KEY"]
+            key = hub.log_in(None, "pool")["SWARM_KEY"]
             other = socket.create_server(("127.0.0.1", 0))
             address = f"127.0.0.1:{other.getsockname()[1]}"
             for request in (

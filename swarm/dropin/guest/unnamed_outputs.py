@@ -69,7 +69,7 @@ class OutputSearch:
         return found, ended_at < deadline
 
 
-class Messages:
+class NonFileWrites:
     """The most common writes that reach no file. A search would mistake the program's own files for their outputs.
 
     Attributes:

@@ -15,7 +15,7 @@ from typing import Final
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
-from swarm.dropin.guest.unnamed_outputs import Messages, OutputSearch
+from swarm.dropin.guest.unnamed_outputs import NonFileWrites, OutputSearch
 from swarm.dropin.resuming.records import (
     NOT_A_FILE,
     Begun,
@@ -69,7 +69,7 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
-        self._messages: Final = Messages()
+        self._non_file_writes: Final = NonFileWrites()
         self._search: Final = OutputSearch(_FREE_RESUMED_SEARCH_S if is_resumed else _FREE_SEARCH_S)
         self._started_ns = 0
         #: The results of ``_count_writes`` before the task.
@@ -80,7 +80,7 @@ class Witness:
         self._is_accounted = False
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
-        self._messages.install()
+        self._non_file_writes.install()
         watch_method(_posixshmem, "shm_open", self._note_shared_memory)
         if not is_remote:
             self._printing.install()
@@ -203,9 +203,9 @@ class Witness:
 
     def _count_writes(self, *, only_main_thread: bool = False) -> float:
         """Return the kernel's count of written bytes, without the records, messages and printed text."""
-        known_bytes = self._journal.written_bytes + self._printing.size_bytes + self._messages.sent_bytes
+        known_bytes = self._journal.written_bytes + self._printing.size_bytes + self._non_file_writes.sent_bytes
         if not only_main_thread:
-            known_bytes += self._messages.captured_bytes
+            known_bytes += self._non_file_writes.captured_bytes
         return count_written_bytes(only_main_thread=only_main_thread) - known_bytes
 
     def _has_stored_elsewhere(self, written: dict[bytes, Identity]) -> bool:

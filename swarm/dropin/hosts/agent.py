@@ -42,6 +42,7 @@ _RECORDS_INTERVAL_S: Final = 0.1
 
 def main() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # a command on the hub's machine inherits its mask
+    signal.signal(signal.SIGQUIT, lambda *_: None)  # unlike the hub's SIG_IGN, a handler is not passed on to calls
     greeting = os.environ.pop("SWARM_GREETING")
     pipes = (os.dup(0), os.dup(1))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)

@@ -8,11 +8,16 @@ import getpass
 import os
 import signal
 import sys
+from pathlib import Path
 from typing import Final
 
 __all__: list[str] = []
 
 NO_TERMINAL: Final = "ssh has a question, but the program is not in a terminal's foreground"
+#: It names the file that is created when ssh gets a password. A jump host's stderr may be discarded.
+MARKER_VARIABLE: Final = "SWARM_ASKPASS_MARKER"
+#: The answers to these prompts only unlock a key, so no server counts them.
+_KEY_PROMPTS: Final = ("Enter passphrase for ", "Enter PIN for ")
 
 
 def is_in_foreground(group: int) -> bool:
@@ -54,4 +59,7 @@ def _ask(path: str, prompt: str) -> None:
             terminal.write(os.fsencode(prompt))
             sys.stdout.buffer.write(terminal.readline())
         else:
-            sys.stdout.write(f"{getpass.getpass(prompt)}\n")
+            answer = getpass.getpass(prompt)
+            if MARKER_VARIABLE in os.environ and not prompt.startswith(_KEY_PROMPTS):
+                Path(os.environ[MARKER_VARIABLE]).touch()
+            sys.stdout.write(f"{answer}\n")

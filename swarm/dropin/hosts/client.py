@@ -117,9 +117,9 @@ class Hub:
             os.waitpid(pid, 0)
         return cls(directory)
 
-    def log_in(self, journal: str | None) -> dict[str, str]:
+    def log_in(self, journal: str | None, pool: str) -> dict[str, str]:
         """Wait for the root, and return the variables with which a new pool logs in. Calls in place use the journal."""
-        login = self._request("log_in", journal=journal)
+        login = self._request("log_in", journal=journal, pool=pool)
         self.result_key = login["result_key"]
         return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
 
@@ -131,9 +131,9 @@ class Hub:
         """
         return Survey(*self._request("check"))
 
-    def note_demand(self, pool: str, calls: int, *, has_state: bool) -> None:
+    def note_demand(self, pool: str, tasks: int, *, has_state: bool) -> None:
         """See ``swarm.dropin.hosts.lifecycle.Lifecycle``."""
-        self._request("note_demand", pool=pool, calls=calls, has_state=has_state)
+        self._request("note_demand", pool=pool, tasks=tasks, has_state=has_state)
 
     def close_pool(self, pool: str) -> None:
         with contextlib.suppress(ConfigurationError):

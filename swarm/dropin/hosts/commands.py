@@ -1,4 +1,4 @@
-"""The commands of places, and what their errors mean. This module has all that is specific to OpenSSH and Slurm."""
+"""The commands of places, and what their errors mean. Most of this is specific to OpenSSH and Slurm."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from swarm.dropin.hosts.askpass import NO_TERMINAL
 from swarm.dropin.hosts.lifecycle import Failure
-from swarm.dropin.hosts.places import Place
+from swarm.dropin.hosts.places import Place, add_srun_defaults
 from swarm.process.platform import expand_slurm_counts
 
 __all__: list[str] = []
@@ -24,12 +24,12 @@ LOGGED_IN: Final = "swarm-has-logged-in"
 #: A queued job reads no input, and sshd does not end a command whose client has gone. So on a login node, this filter
 #: precedes the scheduler's command. Until the job has started, it expects a line now and then, and otherwise ends the
 #: session's processes. ``read`` does not read ahead. The quoting is also valid in csh and fish. The login shell still
-#: runs the user's command, which may need its functions.
+#: runs the user's command, which may need its functions. bash reads .bashrc only if it seems to be the first shell.
 _QUEUE_GUARD: Final = (
     rf"""exec sh -c 'echo {LOGGED_IN}; """
     rf"""(while line=$(timeout {READ_LIMIT_S} sh -c "IFS= read -r one && printf %s \"\$one\""); """
     r"""do [ "$line" = waiting ] || printf "%s\n" "$line"; """
-    r"""case $line in *job-has-started*) exec cat;; esac; done; kill 0) | ("${SHELL:-sh}" -c "$0"; kill 0)'"""
+    r"""case $line in *job-has-started*) exec cat;; esac; done; kill 0) | (SHLVL=0 "${SHELL:-sh}" -c "$0"; kill 0)'"""
 )
 _SSH_OPTIONS: Final = "46AaCfGgKkMNnqsTtVvXxYyB:b:c:D:E:e:F:I:i:J:L:l:m:O:o:P:p:Q:R:S:W:w:"
 #: A configuration may be meant for one interactive session. For example, only the first can forward a port.
@@ -41,12 +41,18 @@ _GPU_VARIABLES: Final = frozenset({"SLURM_GPUS", "SLURM_GPUS_PER_TASK"})
 _NODE_GPUS: Final = re.compile(r" Nodes=(\S+) CPU_IDs=(?:.*gpu[^(\s]*:(\d+)\()?")
 #: ssh has one exit status for all errors. The first match counts, because a jump host's error also closes a connection.
 _FAILURES: Final = {
-    Failure.WRONG_PASSWORD: r"Permission denied(, please try again| \(\S*(password|keyboard-interactive))",
     Failure.NEEDS_TERMINAL: NO_TERMINAL,
-    Failure.OTHER: r"Permission denied|not known|Host key verification failed|administratively prohibited",
+    Failure.OTHER: r"Permission denied|not known|Host key verification failed|administratively prohibited"
+    r"|Too many authentication failures",
     Failure.TRANSIENT: r"Connection (closed|refused|reset)|closed by remote host|timed out|Broken pipe|No route to"
     r"|unreachable|Temporary failure|temporarily unavailable|Unable to contact slurm",
 }
+#: Without our askpass, only these errors suggest that a password was sent.
+_LOGIN_ERRORS: Final = r"Permission denied \(\S*(password|keyboard-interactive)|Too many authentication failures"
+#: This proves it. Before OpenSSH 8.4, ssh ignores our askpass if it has a terminal.
+_REPEATED_PROMPT: Final = "Permission denied, please try again"
+#: A jump host has accepted the login, but cannot reach the next host.
+_FORWARDING_ERROR: Final = "stdio forwarding failed"
 
 
 class Command(NamedTuple):
@@ -56,30 +62,53 @@ class Command(NamedTuple):
         destination: The account to which it logs in with SSH, if it does.
         is_batch_job: It has an allocation of its own.
         has_guard: It starts with ``_QUEUE_GUARD``.
+        is_step: It uses the program's own allocation.
     """
 
     words: Sequence[str]
     destination: str | None = None
     is_batch_job: bool = False
     has_guard: bool = False
+    is_step: bool = False
+
+    def implies_login(self, status: int | None) -> bool:
+        """Return whether an exit status is that of a remote command. ssh's own errors give 255."""
+        return os.path.basename(self.words[0]) == "ssh" and status in range(255)
 
 
 def build_commands(place: Place, environment: Mapping[str, str]) -> list[Command]:
     """Return a command for each of a place's workers."""
     words = [os.path.expanduser(place.words[0]), *place.words[1:], "sh"]
-    if place.is_queued_here and "srun" in place.programs and "SLURM_JOB_ID" in environment:
+    if place.is_queued_here and "SLURM_JOB_ID" in environment and _starts_step(words):
         steps = _list_steps(place, environment)
-        return [Command(_add_srun_defaults(words, options)) for options in steps]
-    words = _add_srun_defaults(words, [])
+        return [Command(add_srun_defaults(words, options), is_step=True) for options in steps]
+    words = add_srun_defaults(words, [])
     if os.path.basename(words[0]) == "ssh":
         return [_build_ssh_command(words, is_queued=place.is_queued)] * place.workers
     destination = place.text if "ssh" in place.programs else None
     return [Command(words, destination, place.is_queued)] * place.workers
 
 
-def classify_failure(errors: str) -> Failure:
-    """Return the kind of a failure, given the command's stderr."""
+def classify_failure(errors: str, *, has_logged_in: bool, has_sent_password: bool | None) -> Failure:
+    """Return the kind of a failure, given the command's stderr. ``has_sent_password`` is None if that is unknown."""
+    if has_sent_password is None:
+        has_sent_password = bool(re.search(_LOGIN_ERRORS, errors))
+    is_accepted = has_logged_in or _FORWARDING_ERROR in errors
+    if is_accepted:
+        errors = errors.replace(_REPEATED_PROMPT, "")  # the user has corrected a typo
+    elif has_sent_password or _REPEATED_PROMPT in errors:
+        return Failure.WRONG_PASSWORD
     return next((kind for kind, pattern in _FAILURES.items() if re.search(pattern, errors)), Failure.OTHER)
+
+
+def _starts_step(words: Sequence[str]) -> bool:
+    """Return whether a command has an srun to which options can be added, and which inherits the program's job."""
+    for word in words:
+        if "SLURM_JOB_ID" in word:
+            return False
+        if os.path.basename(word) == "srun":
+            return True
+    return False
 
 
 def _list_steps(place: Place, environment: Mapping[str, str]) -> list[list[str]]:
@@ -111,14 +140,6 @@ def _count_gpus(environment: Mapping[str, str]) -> list[int]:
             for nodes, count in _NODE_GPUS.findall(show("job", environment["SLURM_JOB_ID"])):
                 counts += [int(count or 0)] * len(show("hostnames", nodes).split())
     return counts
-
-
-def _add_srun_defaults(words: list[str], options: Sequence[str]) -> list[str]:
-    """Let srun start one task. The user's own options come later, and so take precedence."""
-    for index, word in enumerate(words, 1):
-        if os.path.basename(word) == "srun":
-            return [*words[:index], "--ntasks=1", *options, *words[index:]]
-    return words
 
 
 def _build_ssh_command(words: list[str], *, is_queued: bool) -> Command:

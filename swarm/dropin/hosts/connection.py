@@ -115,14 +115,16 @@ class Connection:
         label: The label of its latest worker.
     """
 
-    def __init__(self, place: Place, command: Command, title: str, hub: Services) -> None:
+    def __init__(self, place: Place, command: Command, title: str, services: Services) -> None:
         self.place: Final = place
-        self.slot: Final = Slot(destination=command.destination, is_batch_job=command.is_batch_job)
+        self.slot: Final = Slot(
+            destination=command.destination, is_batch_job=command.is_batch_job, is_step=command.is_step
+        )
         self.label = ""
         self._command: Final = command
         self.is_in_place: bool | None = None
         self._title: Final = title
-        self._hub: Final = hub
+        self._services: Final = services
         self._host = ""
         self._last_message = ""
         self._deadline: asyncio.Timeout | None = None
@@ -141,16 +143,19 @@ class Connection:
         """Run one worker, and say why it has ended."""
         self.label = f"link:{os.urandom(8).hex()}"
         self._host = ""
-        effects = Effects(lambda: self._hub.journal)
-        error, failure = await self._run_command(effects)
+        effects = Effects(lambda: self._services.journal)
+        try:
+            error, failure = await self._run_command(effects)
+        except Exception as exc:  # noqa: BLE001 -- the worker's tasks must still be taken back
+            error, failure = HostError(repr(exc)), Failure.INTERNAL
         phase = self.slot.phase
         has_lost_calls = effects.has_unfinished and phase is not Phase.RELEASING  # a cancelled call never finishes
         if self.slot.has_worked:
             # The records omit a call that has only just started, and one whose result was on its way.
-            if self.is_in_place and (tasks := await self._hub.root.list_tasks(self.label)):
-                self._hub.interrupted.update(tasks)
+            if self.is_in_place and (tasks := await self._services.root.list_tasks(self.label)):
+                self._services.interrupted.update(tasks)
                 has_lost_calls = True
-            self.slot.finished = await self._hub.root.remove_worker(self.label)
+            self.slot.finished = await self._services.root.remove_worker(self.label)
         lifecycle.note_end(self.slot, failure, has_reached_host=bool(self._host), now=time.monotonic())
         if phase is Phase.RELEASING:
             self._report(State.RELEASED, suffix=f" after {IDLE_S:.0f} s without calls")
@@ -161,7 +166,7 @@ class Connection:
         elif self._host or self.slot.failures == 1:
             self._report(State.LOST, str(error), error.hint)
         if has_lost_calls:
-            self._hub.messages.add_loss(self._host, effects.list_unfinished_files())
+            self._services.messages.add_loss(self._host, effects.list_unfinished_files())
 
     def release(self) -> None:
         if self._deadline is not None:
@@ -169,9 +174,11 @@ class Connection:
 
     async def _run_command(self, effects: Effects) -> tuple[HostError, Failure]:
         """Run a worker, and return the reason why it has ended."""
-        prompts = self._hub.prompts
+        prompts = self._services.prompts
         try:
-            shell = await Shell.start(self._command, prompts.variables, prompts.choose_group(self.place))
+            shell = await Shell.start(
+                self._command, prompts.build_variables(self.label), prompts.choose_group(self.place)
+            )
         except HostError as exc:
             return exc, Failure.OTHER
         try:
@@ -187,13 +194,18 @@ class Connection:
             await shell.wait_for_errors()
         finally:
             await shell.close()
-        return _read_error(shell), classify_failure("\n".join(shell.errors))
+        failure = classify_failure(
+            "\n".join(shell.errors),
+            has_logged_in=shell.has_logged_in,
+            has_sent_password=prompts.has_sent_password(self._command, self.label),
+        )
+        return _read_error(shell), failure
 
     async def _wait_for_start(self, shell: Shell) -> None:
         def report() -> None:
             if self.place.is_queued:
                 self._report(State.QUEUED, shell.errors[-1] if shell.errors else "")
-            elif self.slot.is_new and not self.slot.failures and not self._hub.prompts.is_open():
+            elif self.slot.starts_without_calls and not self.slot.failures and not self._services.prompts.is_open():
                 self._report(State.CONNECTING)
 
         timer = asyncio.get_running_loop().call_later(_QUIET_S, report)
@@ -206,7 +218,7 @@ class Connection:
         shell.errors.clear()  # they are banners
 
     async def _prepare(self, shell: Shell) -> Plan:
-        setup = Setup(shell, self._hub.supplies, lambda what: self._report(State.INSTALLING, what))
+        setup = Setup(shell, self._services.supplies, lambda what: self._report(State.INSTALLING, what))
         keeping_alive = asyncio.create_task(shell.keep_alive())
         try:
             self.is_in_place = await setup.is_shared()
@@ -219,23 +231,23 @@ class Connection:
     async def _serve(self, shell: Shell, plan: Plan, label: str, effects: Effects) -> None:
         link = Link(
             shell.pipes,
-            lambda message: self._hub.peers.note_failure(label, str(message.get("no_peer"))[:200]),
-            connect=self._hub.root.connect,
+            lambda message: self._services.peers.note_failure(label, str(message.get("no_peer"))[:200]),
+            connect=self._services.root.connect,
             on_records=effects.add if plan.python is not None else lambda _: None,
         )
         options = [f"--label={label}", f"--name={shell.host[:64]}"]
         if plan.sandbox is not None:
-            options += [f"--grant={grant}" for grant in self._hub.grants]
+            options += [f"--grant={grant}" for grant in self._services.grants]
         variables = list_inheritable(os.environ) if plan.python else {}  # sh cannot export bash's functions
         if plan.may_pickle:
-            variables[KEY_VARIABLE] = self._hub.root.result_key
+            variables[KEY_VARIABLE] = self._services.root.result_key
         link.send_message(
             options=options,
             variables=variables,
             python=plan.python,
             sandbox=plan.sandbox,
-            paths=list(self._hub.supplies.paths) if plan.python else [],
-            umask=self._hub.supplies.umask,
+            paths=list(self._services.supplies.paths) if plan.python else [],
+            umask=self._services.supplies.umask,
         )
         admitting = asyncio.create_task(self._admit(shell, link, plan, label))
         try:
@@ -245,28 +257,28 @@ class Connection:
         finally:
             self._deadline = None
             admitting.cancel()
-            self._hub.peers.members.pop(label, None)
+            self._services.peers.members.pop(label, None)
 
     async def _admit(self, shell: Shell, link: Link, plan: Plan, label: str) -> None:
-        link.send_message(link=await self._hub.root.invite())
+        link.send_message(link=await self._services.root.invite())
         if plan.peer_archive is not None:
-            self._hub.peers.members[label] = Member(link, plan.peer_archive)
-        while not (processes := self._hub.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
+            self._services.peers.members[label] = Member(link, plan.peer_archive)
+        while not (processes := self._services.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
         shell.errors.clear()  # the worker's banner would pass for the reason of its end
         self.slot.note_joined(now=time.monotonic())
         mode = " in place" if plan.python is not None else ""
         self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")
         if plan.python is not None:
-            self._hub.messages.say_once(_IN_PLACE_NOTICE)
+            self._services.messages.say_once(_IN_PLACE_NOTICE)
         elif plan.sandbox is None:
-            self._hub.messages.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
+            self._services.messages.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
 
     def _report(self, state: State, detail: str = "", hint: str | None = None, *, suffix: str = "") -> None:
         separator = " " if state is State.INSTALLING else ": "
         message = f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}"
         if message != self._last_message:  # each of a program's many pools may try a failed place
-            self._hub.messages.say(message, hint)
+            self._services.messages.say(message, hint)
         self._last_message = message
 
 

@@ -16,7 +16,7 @@ from swarm.dropin.hosts.client import LISTENER, Survey
 from swarm.dropin.hosts.commands import build_commands
 from swarm.dropin.hosts.connection import Connection, Root, Services, State
 from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
-from swarm.dropin.hosts.lifecycle import Lifecycle, Phase, Slot
+from swarm.dropin.hosts.lifecycle import Failure, Lifecycle, Phase, Slot
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
 from swarm.dropin.hosts.setup import Supplies
@@ -100,8 +100,7 @@ class Hub:
             await connection.run(self._lifecycle)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the other places continue
             self.messages.say(f"{connection.name}: {State.FAILED}: {exc!r}")
-            connection.slot.phase = Phase.FAILED
-            connection.slot.running = 0
+            self._lifecycle.note_end(connection.slot, Failure.INTERNAL, has_reached_host=False, now=time.monotonic())
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):  # the program was killed
@@ -116,7 +115,7 @@ class Hub:
     async def _answer(self, name: str, arguments: dict[str, Any]) -> object:
         """Answer the method of ``swarm.dropin.hosts.client.Hub`` with this name."""
         if name == "log_in":
-            self._lifecycle.open_pool()
+            self._lifecycle.open_pool(arguments["pool"])
             self._services.journal = arguments["journal"]
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":

@@ -11,16 +11,17 @@ import attrs
 
 __all__: list[str] = []
 
-#: A batch job is released after this long without calls.
+#: A batch job or a step is released after this long without calls.
 IDLE_S: Final = 60.0
 #: By default, sshd drops connections once ten have not logged in. Any hosts may share a jump host.
 MAX_LOGINS: Final = 6
 #: A login that takes longer, apart from prompts, no longer delays the others. Its host is probably down.
 LOGIN_S: Final = 10.0
-#: A slot fails after this many attempts in a row that have not joined at first, or have finished no call.
+#: A slot fails after this many unsuccessful attempts in a row. Its first worker succeeds by joining. After that, a
+#: worker must finish a call.
 MAX_ATTEMPTS: Final = 5
 MAX_RETRY_S: Final = 60.0
-#: A pool with unfinished calls reports them about once a second, unless its program is suspended.
+#: A pool with unfinished tasks reports them about once a second, unless its program is suspended.
 DEMAND_S: Final = 5.0
 #: Between two reports, a call that has just finished seems to wait. That must not submit any batch jobs.
 SUBMIT_DELAY_S: Final = 3.0
@@ -47,6 +48,8 @@ class Failure(enum.Enum):
     OTHER = enum.auto()
     NEEDS_TERMINAL = enum.auto()
     WRONG_PASSWORD = enum.auto()
+    #: An unexpected exception in the hub.
+    INTERNAL = enum.auto()
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -56,7 +59,8 @@ class Slot:
     Attributes:
         destination: The account to which its command logs in with SSH, if it does.
         is_batch_job: It is charged for while it is idle.
-        is_new: It starts without calls, so that it is ready for the first.
+        is_step: It uses the program's own allocation, for which another hub's steps may be waiting.
+        starts_without_calls: It starts at once, so that it is ready for the first call.
         failures: The number of attempts since one has succeeded. It sets the delay until ``retry_at``.
         strikes: The number of those that count towards ``MAX_ATTEMPTS``.
         active_at: The last time at which its login has made progress, or its worker was needed.
@@ -66,8 +70,9 @@ class Slot:
 
     destination: str | None = None
     is_batch_job: bool = False
+    is_step: bool = False
     phase: Phase = Phase.STOPPED
-    is_new: bool = True
+    starts_without_calls: bool = True
     has_worked: bool = False
     failures: int = 0
     strikes: int = 0
@@ -102,33 +107,36 @@ class Lifecycle:
 
     def __init__(self, slots: Sequence[Slot]) -> None:
         self._slots: Final = slots
-        #: The number of each pool's unfinished calls, and the time of that report.
-        self._calls: Final[dict[str, tuple[int, float]]] = {}
+        #: The number of each pool's unfinished tasks, and the time of that report.
+        self._demand: Final[dict[str, tuple[int, float]]] = {}
         self._stateful_pools: Final[set[str]] = set()
+        self._open_pools: Final[set[str]] = set()
         self._closed_pools: Final[set[str]] = set()
         #: The last time at which no call was waiting.
         self._served_at = -math.inf
         self._has_had_pool = False
 
-    def open_pool(self) -> None:
+    def open_pool(self, pool: str) -> None:
         """Try the failed slots again. The program's first pool has had its attempts already."""
         for slot in self._slots:
             if slot.phase is Phase.FAILED and self._has_had_pool:
                 slot.phase = Phase.STOPPED
                 slot.strikes = 0
         self._has_had_pool = True
+        self._open_pools.add(pool)
 
-    def note_demand(self, pool: str, calls: int, *, has_state: bool, now: float) -> None:
-        """Record a pool's unfinished calls, and whether later ones may need what its processes hold."""
+    def note_demand(self, pool: str, tasks: int, *, has_state: bool, now: float) -> None:
+        """Record a pool's unfinished tasks, and whether later ones may need what its processes hold."""
         if pool in self._closed_pools:  # another thread has sent this report
             return
-        self._calls[pool] = calls, now
+        self._demand[pool] = tasks, now
         if has_state:
             self._stateful_pools.add(pool)
 
     def close_pool(self, pool: str) -> None:
+        self._open_pools.discard(pool)
         self._closed_pools.add(pool)
-        self._calls.pop(pool, None)
+        self._demand.pop(pool, None)
         self._stateful_pools.discard(pool)
 
     def start_due(self, *, now: float, is_prompting: bool = False) -> list[Slot]:
@@ -155,7 +163,8 @@ class Lifecycle:
         has_waiting_calls = self._has_waiting_calls(now)
         released = []
         for slot in self._slots:
-            if slot.phase is not Phase.WORKING or not slot.is_batch_job:
+            is_releasable = slot.is_batch_job or (slot.is_step and not self._open_pools)
+            if slot.phase is not Phase.WORKING or not is_releasable:
                 continue
             may_hold_state = slot.finished and self._stateful_pools
             if has_waiting_calls:
@@ -173,12 +182,12 @@ class Lifecycle:
             slot.failures += 1
             slot.retry_at = now + min(MAX_RETRY_S, slot.failures**2)
             # A host that has worked may be unreachable for any time, as while a laptop is offline.
-            if not slot.has_worked or (has_reached_host and self._count_calls(now)):
+            if not slot.has_worked or (has_reached_host and self._count_tasks(now)):
                 slot.strikes += 1
         slot.running = slot.finished = 0
         slot.phase = _choose_next_phase(slot, failure)
         if slot.has_worked or slot.has_failed:
-            slot.is_new = False
+            slot.starts_without_calls = False
 
         if slot.phase is Phase.REFUSED and slot.destination:
             for other in self._slots:
@@ -189,7 +198,7 @@ class Lifecycle:
         if slot.phase is not Phase.STOPPED or now < slot.retry_at:
             return False
         delay_s = SUBMIT_DELAY_S if slot.is_batch_job else 0
-        return slot.is_new or now - self._served_at > delay_s
+        return slot.starts_without_calls or now - self._served_at > delay_s
 
     def _may_log_in(self, slot: Slot, pending: Sequence[str | None]) -> bool:
         if slot.destination is None:
@@ -200,17 +209,17 @@ class Lifecycle:
         phases = {other.phase for other in self._slots if other.destination == slot.destination}
         return slot.destination not in pending or not phases.isdisjoint({Phase.STARTING, Phase.WORKING})
 
-    def _count_calls(self, now: float) -> int:
-        return sum(calls for calls, noted_at in self._calls.values() if now - noted_at < DEMAND_S)
+    def _count_tasks(self, now: float) -> int:
+        return sum(tasks for tasks, noted_at in self._demand.values() if now - noted_at < DEMAND_S)
 
     def _has_waiting_calls(self, now: float) -> bool:
-        return self._count_calls(now) > sum(slot.running for slot in self._slots)
+        return self._count_tasks(now) > sum(slot.running for slot in self._slots)
 
 
 def _choose_next_phase(slot: Slot, failure: Failure) -> Phase:
     if failure is Failure.WRONG_PASSWORD:
         return Phase.REFUSED
-    if failure is Failure.NEEDS_TERMINAL or slot.strikes >= MAX_ATTEMPTS:
+    if failure in (Failure.NEEDS_TERMINAL, Failure.INTERNAL) or slot.strikes >= MAX_ATTEMPTS:
         return Phase.FAILED
     if failure is Failure.OTHER and not slot.has_worked:
         return Phase.FAILED

@@ -46,6 +46,14 @@ class Place(NamedTuple):
         return self.is_queued and not any(program.endswith("ssh") for program in self.programs)
 
 
+def add_srun_defaults(words: list[str], options: Sequence[str]) -> list[str]:
+    """Let srun start one task. The user's own options come later, and so take precedence."""
+    for index, word in enumerate(words, 1):
+        if os.path.basename(word) == "srun":
+            return [*words[:index], "--ntasks=1", *options, *words[index:]]
+    return words
+
+
 def resolve_places(values: str | Iterable[str] | None) -> tuple[Place, ...]:
     """Return the places of some values, or else of the variable, in which a semicolon separates values.
 

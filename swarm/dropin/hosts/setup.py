@@ -26,7 +26,7 @@ _DESCRIBE_SYSTEM: Final = "uname -sm; getconf GNU_LIBC_VERSION 2>/dev/null || ld
 _HOME_CACHE: Final = '"${XDG_CACHE_HOME:-$HOME/.cache}/task-swarm/hosts"'
 _LOCAL_CACHES: Final = tuple(f'"{disk}/task-swarm-hosts-$(id -u)"' for disk in ("/var/tmp", "${TMPDIR:-/tmp}"))  # noqa: S108
 #: A home that had no room for the worker is not filled again by every run.
-_HAS_MOVED: Final = f'[ -z "$XDG_CACHE_HOME" ] && [ -O {_LOCAL_CACHES[0]} ]'
+_HAS_LOCAL_CACHE: Final = f'[ -z "$XDG_CACHE_HOME" ] && [ -O {_LOCAL_CACHES[0]} ]'
 #: Outside the home, another user may have created the directory.
 _CHECK_OWNER: Final = """[ "$(stat -c %u:%a "$cache")" = "$(id -u):700" ]"""
 #: The cache must allow programs. Hosts that print the same name share it. A link is created atomically, also on a
@@ -35,7 +35,8 @@ _OPEN_CACHE: Final = """rm -f "$part" 2>/dev/null; cache={cache}; part=$cache/pa
 export SWARM_HOST_CACHE="$cache"
 (umask 077; mkdir -p "$cache" && {check} && echo : | tee "$part" >/dev/null && chmod +x "$part" && "$part") &&
 rm "$part" && {{ ln -s "$marker" "$cache/id" 2>/dev/null; readlink "$cache/id"; echo "$cache"; }}"""
-#: These do the same as ``swarm.process.inventory``. Touching a directory postpones its expiry.
+#: ``count`` counts files as ``swarm.process.inventory`` does. ``is_whole`` fails if a directory is missing, has no
+#: record or has lost files. Otherwise, it touches the directory to postpone its expiry.
 _COUNT_FILES: Final = f"""count() {{ find "$1" -type f ! -name '*.pyc' ! -name {COUNT_FILE} 2>/dev/null | wc -l; }}
 is_whole() {{ [ "$(count "$1")" -ge "$(cat "$1/{COUNT_FILE}")" ] && touch "$1"; }} 2>/dev/null"""
 #: Another program may unpack the same archive at the same time, so it appears with one rename. A damaged directory may
@@ -195,7 +196,7 @@ class Setup:
 
     async def _install(self, wanted: Sequence[Archive], *, is_quiet: bool = False) -> None:
         """Put some archives in the first cache that can take them."""
-        status, _ = await self._shell.run(f"{_COUNT_FILES}\n{_HAS_MOVED}")
+        status, _ = await self._shell.run(f"{_COUNT_FILES}\n{_HAS_LOCAL_CACHE}")
         caches = [_HOME_CACHE, *_LOCAL_CACHES] if status else [*_LOCAL_CACHES, _HOME_CACHE]
         errors = {}
         for cache in caches:

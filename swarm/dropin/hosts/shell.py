@@ -19,7 +19,7 @@ from typing import Final
 
 import psutil
 
-from swarm.dropin.hosts.askpass import is_in_foreground
+from swarm.dropin.hosts.askpass import MARKER_VARIABLE, is_in_foreground
 from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.commands import LOGGED_IN, READ_LIMIT_S, Command
 from swarm.dropin.hosts.link import PING_INTERVAL_S, LinkLost, Socket
@@ -85,6 +85,7 @@ class Shell:
         self._process: Final = process
         self._marker: Final = f"swarm-{os.urandom(8).hex()}"
         self._name = ""
+        self._has_guard_started = False
         self._lock: Final = asyncio.Lock()
         self._error_reader: Final = asyncio.create_task(self._read_errors())
 
@@ -106,6 +107,10 @@ class Shell:
             hint = None if command.words[0] == "ssh" else _COMMAND_HINT
             raise HostError(f"cannot run {command.words[0]}: {exc.strerror}", hint=hint) from None
         return cls(process, command)
+
+    @property
+    def has_logged_in(self) -> bool:
+        return bool(self._name) or self._has_guard_started or self._command.implies_login(self._process.returncode)
 
     async def wait_for_start(self, on_login: Callable[[], None] = lambda: None) -> None:
         """Wait for the shell, for as long as its prompts or its scheduler's queue take."""
@@ -205,6 +210,7 @@ class Shell:
             if line.endswith("\r\n") and self._marker in line:
                 raise HostError("the command has a terminal, which would garble data", hint="omit -t or --pty")
             if LOGGED_IN in line:
+                self._has_guard_started = True
                 on_login()
             elif len(words) != 3 or words[0] != self._marker or not words[2].isdecimal():
                 lines.append(line)
@@ -216,6 +222,9 @@ class Shell:
                 hint = "let it start one, and give the place a count, as in: --on '4*srun -n1 -c8'"
                 raise HostError("the command has started several shells", hint=hint)
         await self.wait_for_errors()
+        if not self.has_logged_in:  # the exit status may yet show that it has
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._process.wait(), _EXIT_S)
         if self._name or not self.errors:
             self.errors.extend(filter(None, map(str.strip, lines)))
         raise HostError("")
@@ -237,15 +246,13 @@ async def _read_line(reader: asyncio.StreamReader) -> str:
 
 
 class Prompts:
-    """The prompts of ``ssh``, which go through ``askpass``. ``group`` is the program's process group.
-
-    Attributes:
-        variables: The environment of the places' commands.
-    """
+    """The prompts of ``ssh``, which go through ``askpass``. ``group`` is the program's process group."""
 
     def __init__(self, directory: Path, installation: Installation, group: int) -> None:
         self._group: Final = group
-        self.variables: Final = dict(os.environ)
+        self._variables: Final = dict(os.environ)
+        self._directory: Final = directory
+        self._has_askpass = False
         self._lock_file: Final = directory / PROMPT_FILE
         has_display = "DISPLAY" in os.environ or "WAYLAND_DISPLAY" in os.environ
         has_dialog = has_display and not _has_terminal()
@@ -257,7 +264,20 @@ class Prompts:
         program.write_bytes(os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
         program.chmod(0o700)
         if os.access(program, os.X_OK):
-            self.variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+            self._has_askpass = True
+            self._variables.update(SSH_ASKPASS=str(program), SSH_ASKPASS_REQUIRE="force")
+
+    def build_variables(self, label: str) -> dict[str, str]:
+        """Return the environment of the command that starts the worker with a label."""
+        return {**self._variables, MARKER_VARIABLE: str(self._directory / label)}
+
+    def has_sent_password(self, command: Command, label: str) -> bool | None:
+        """Return whether that command was given a password, or None if another program answers its prompts."""
+        if (self._directory / label).exists():
+            return True
+        if not self._has_askpass or any("SSH_ASKPASS" in word for word in command.words):
+            return None
+        return False
 
     def choose_group(self, place: Place) -> int | None:
         """Return the program's process group if a place's command should join it, so that it can prompt."""

@@ -38,7 +38,8 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 _CHECK_INTERVAL_S: Final = 0.1
-#: It stands for the pools that wait for a worker. They have sent no calls yet, so their own reports have none.
+#: A pool that waits for a worker has no tasks yet, so it reports no demand. To get a worker started, it also reports
+#: one task under this ID.
 _WITHOUT_WORKERS: Final = "without workers"
 
 
@@ -65,10 +66,10 @@ class OwnHosts(OtherMachines):
         self._exported = self._hub.variables
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
-        self._environment = self._hub.log_in(self._journal)
+        resources.callback(self._hub.close_pool, self._id)
+        self._environment = self._hub.log_in(self._journal, self._id)
         self.result_key = self._hub.result_key
         self._check_room()
-        resources.callback(self._hub.close_pool, self._id)
         return super().connect(resources)
 
     def pickle_variables(self) -> bytes:
@@ -97,8 +98,8 @@ class OwnHosts(OtherMachines):
             self._labels = (*self._labels, IN_PLACE_LABEL)
             self._code = None
 
-    def note_demand(self, calls: int) -> None:
-        self._hub.note_demand(self._id, min(calls, self.max_running or calls), has_state=self.has_state)
+    def note_demand(self, tasks: int) -> None:
+        self._hub.note_demand(self._id, min(tasks, self.max_running or tasks), has_state=self.has_state)
 
     def recount(self, run: Run) -> None:
         self._hub.check()

@@ -284,8 +284,8 @@ class OtherMachines(SharedSwarm):
             )
         return support
 
-    def note_demand(self, calls: int) -> None:
-        """Report the number of calls that workers could be running. A standing swarm has no use for it."""
+    def note_demand(self, tasks: int) -> None:
+        """Report the number of tasks that workers could be running. A standing swarm has no use for it."""
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)

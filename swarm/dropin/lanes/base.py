@@ -129,8 +129,11 @@ class Lane(abc.ABC):
     def check_open(self) -> None:  # noqa: B027
         """Raise an exception if the pool can take no more calls."""
 
-    def poll(self, finished: int, submitted: int) -> None:  # noqa: B027
-        """Update ``size``, and report the pool's counts of calls. This is called about once a second."""
+    def poll(self, finished: int, submitted: int, waiting: int) -> None:  # noqa: B027
+        """Update ``size``, and report the pool's counts of calls. This is called about once a second.
+
+        ``waiting`` counts the calls that no lane has. It is 0 if they all wait for earlier calls of their chunks.
+        """
 
     def use_idle(self) -> None:  # noqa: B027
         """Give work to the processes for which the scheduler has none. This follows each ``poll``."""

@@ -172,9 +172,9 @@ class HelperLane(Lane):
         """Let go of the program's globals, as soon as the thread is not using them."""
         self._wake()
 
-    def poll(self, finished: int, submitted: int) -> None:
+    def poll(self, finished: int, submitted: int, waiting: int) -> None:
         if self._sender is not None and self._is_ready:
-            self._sender.lane.poll(finished, submitted)
+            self._sender.lane.poll(finished, submitted, waiting)
             self._wake()  # another pool may have finished a comparison
 
     def use_idle(self) -> None:

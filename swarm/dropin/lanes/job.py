@@ -203,10 +203,11 @@ class JobLane(Lane):
     def check_open(self) -> None:
         self._dispatcher.check_open()
 
-    def poll(self, finished: int, submitted: int) -> None:
+    def poll(self, finished: int, submitted: int, waiting: int) -> None:
         self._cancel_abandoned()
         if isinstance(self._swarm, OtherMachines):
-            self._swarm.note_demand(submitted - finished if self._running or self._samples else 0)
+            tasks = len(self._running) + len(self._samples)
+            self._swarm.note_demand(tasks + waiting if tasks else 0)  # each waiting call may become a task
         if finished < submitted:
             with self._lock:
                 keys = {call.map_key for group in self._running for call in group.calls}

@@ -55,6 +55,7 @@ class OwnLane(ProcessLane):
 
     Attributes:
         run_in_loky: joblib's backend sets it.
+        on_run: Called before each group starts.
         uses_loky: The processes are loky's, or those of joblib's other pool, so calls need their ``original``.
         has_appended: A call has appended to a file.
     """
@@ -63,6 +64,7 @@ class OwnLane(ProcessLane):
         super().__init__(size)
         self.run_in_loky: RunInLoky | None = None
         self.uses_loky = processes.is_loky and not _sets_main_globals(processes.initializer)
+        self.on_run: Callable[[], None] = lambda: None
         self.has_appended = False
         self._arguments: Final = processes
         self._recorder: Final = recorder
@@ -105,6 +107,7 @@ class OwnLane(ProcessLane):
         return pickle_as_standard(chunk, self._arguments.dill_pickler, reducers)
 
     def run(self, group: Group, finish: Finish) -> None:
+        self.on_run()
         first = group.calls[0]
         program = first.context.globals
         uses_loky = self.uses_loky  # another thread may give up loky meanwhile

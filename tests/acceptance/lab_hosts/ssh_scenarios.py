@@ -82,6 +82,15 @@ def check_passwords(lab: Lab, directory: Path) -> dict[str, float]:
         terminal.type("run\n\n")
         assert terminal.wait() == 0
         assert terminal.output.count("password:") == log.read_text().count("Failed password") == 1
+
+    for place, answers in (("ssh -oBatchMode=yes pw", ()), ("ssh pw false", ("typo", "secret"))):
+        with caller.start("--on", place, "--no-local", "sleep.py", "1", "0") as terminal:
+            for count, answer in enumerate(answers, 1):
+                until(lambda count=count: terminal.output.count("password:") == count, "the prompt")
+                terminal.type(f"{answer}\n")
+            terminal.wait()
+            assert ": failed" in terminal.output
+            assert "not tried again" not in terminal.output
     return {}
 
 

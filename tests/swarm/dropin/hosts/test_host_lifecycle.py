@@ -34,15 +34,16 @@ def count_attempts(lifecycle, failure, times):
         (Failure.TRANSIENT, 2 * MAX_ATTEMPTS, 2 * MAX_ATTEMPTS),
         (Failure.OTHER, 2, 2),
         (Failure.NEEDS_TERMINAL, 2, 2),
+        (Failure.INTERNAL, 2, 2),
         (Failure.WRONG_PASSWORD, 1, 0),
     ],
 )
 def test_the_attempts_of_each_pool_depend_on_the_failure(failure, first, second):
     lifecycle = Lifecycle([Slot(destination="lab1"), Slot(destination="lab1")])
 
-    lifecycle.open_pool()
+    lifecycle.open_pool("pool")
     assert count_attempts(lifecycle, failure, range(500)) == first
-    lifecycle.open_pool()
+    lifecycle.open_pool("pool")
     assert count_attempts(lifecycle, failure, range(500, 1000)) == second
 
 
@@ -74,6 +75,21 @@ def test_a_job_with_state_is_kept_until_its_pool_closes():
     lifecycle.close_pool("pool")
     lifecycle.note_demand("pool", 0, has_state=True, now=1000)
     assert lifecycle.release_idle(now=1001) == [used]
+
+
+def test_a_step_is_released_only_while_no_pool_is_open():
+    lifecycle = Lifecycle([Slot(is_step=True)])
+    lifecycle.open_pool("first")
+    (step,) = lifecycle.start_due(now=0)
+    step.note_joined(now=0)
+
+    assert not lifecycle.release_idle(now=1000)
+    lifecycle.close_pool("first")
+    assert lifecycle.release_idle(now=1001) == [step]
+    lifecycle.note_end(step, Failure.OTHER, has_reached_host=True, now=1001)
+    assert not lifecycle.start_due(now=1002)
+    lifecycle.note_demand("second", 1, has_state=False, now=1003)
+    assert lifecycle.start_due(now=1003) == [step]
 
 
 class Simulation:
@@ -122,7 +138,7 @@ class Simulation:
         if slot.phase is Phase.RELEASING or chance < 0.002:
             self.end(slot, Failure.OTHER, now)
         elif slot.phase is Phase.LOGGING_IN and chance < 0.1:
-            self.end(slot, self.rng.choices(list(Failure), [30, 5, 2, 1])[0], now)
+            self.end(slot, self.rng.choices(list(Failure), [30, 5, 1, 1, 1])[0], now)
         elif slot.phase is Phase.LOGGING_IN and chance < 0.4:
             slot.note_login()
         elif slot.phase is Phase.STARTING and chance < 0.1:
@@ -150,7 +166,7 @@ def test_places_follow_demand_through_random_failures(seed):
 
     for now in range(2400):
         if now in (30, 600, 700, 1400):
-            world.lifecycle.open_pool()
+            world.lifecycle.open_pool("pool")
             world.waiting += world.rng.randrange(1, 80)
         world.decide(now)
         world.check(now)

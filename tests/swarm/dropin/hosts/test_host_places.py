@@ -1,5 +1,8 @@
 """The values of ``--on``, and the commands that they give."""
 
+import shutil
+import subprocess
+
 import pytest
 
 from swarm.dropin.hosts.commands import build_commands, classify_failure
@@ -89,4 +92,41 @@ def test_each_node_of_an_allocation_gets_a_step_unless_the_user_chooses_nodes():
     ],
 )
 def test_errors_are_classified(errors, failure):
-    assert classify_failure(errors) is failure
+    assert classify_failure(errors, has_logged_in=False, has_sent_password=None) is failure
+
+
+@pytest.mark.parametrize(
+    ("errors", "has_logged_in", "has_sent_password", "failure"),
+    [
+        ("Too many authentication failures", False, True, Failure.WRONG_PASSWORD),
+        ("Too many authentication failures", False, None, Failure.WRONG_PASSWORD),
+        ("Too many authentication failures\nConnection closed by UNKNOWN", False, False, Failure.OTHER),
+        ("Permission denied (publickey,password).", False, False, Failure.OTHER),
+        ("Permission denied, please try again.\nUnable to contact slurm controller", True, True, Failure.TRANSIENT),
+        ("connect failed: No route to host\nstdio forwarding failed", False, True, Failure.TRANSIENT),
+    ],
+)
+def test_a_password_is_wrong_only_if_it_was_sent_and_not_accepted(errors, has_logged_in, has_sent_password, failure):
+    assert classify_failure(errors, has_logged_in=has_logged_in, has_sent_password=has_sent_password) is failure
+
+
+@pytest.mark.parametrize("text", ["env -u SLURM_JOB_ID srun -p gpu", "sh -c 'srun -c2 $0'"])
+def test_a_wrapped_srun_is_not_multiplied(text):
+    (command,) = build_commands(Place(text), {"SLURM_JOB_ID": "1", "SLURM_JOB_CPUS_PER_NODE": "8(x2)"})
+
+    assert "--nodes=1" not in command.words
+
+
+def test_a_remote_command_has_the_functions_of_bashrc_where_sh_is_bash(tmp_path):
+    bash = shutil.which("bash")
+    (tmp_path / "sh").symlink_to(bash)
+    (tmp_path / ".bashrc").write_text('wrap() { echo "wrapped $1"; }')
+    variables = {"HOME": str(tmp_path), "SHELL": bash, "SSH_CLIENT": "client", "PATH": f"{tmp_path}:/usr/bin:/bin"}
+    (command,) = build_commands(Place("ssh login wrap srun"), {})
+    argv = [bash, "-c", " ".join(command.words[-2:])]
+
+    pipe = subprocess.PIPE
+    with subprocess.Popen(argv, env=variables, stdin=pipe, stdout=pipe, start_new_session=True) as session:
+        session.wait()
+        session.stdin.close()
+        assert b"wrapped srun" in session.stdout.read()
