@@ -24,6 +24,8 @@ MAX_OBSERVATIONS: Final = 500
 MAX_OBSERVED_BYTES: Final = 12_000
 MAX_NAME_CHARS: Final = 500
 MAX_DOUBTS: Final = 100
+#: In ``Supervision.first_calls``, this stands for a call of an earlier task.
+EARLIER_CALL: Final = -1
 #: A reported path is absolute, begins with one of these, or is relative to the code's directory.
 HOME: Final = "~"
 TEMPORARY: Final = "$TMPDIR"
@@ -137,8 +139,8 @@ class Supervision(msgspec.Struct, frozen=True, omit_defaults=True):
     is_stopped: bool = False
     #: The findings that would stop a call, because the task's ``Clearance`` lacks them.
     doubts: Annotated[tuple[int, ...], Meta(max_length=MAX_DOUBTS)] = ()
-    #: The index of the first call that each observation concerns, by the observation's index, unless that call's is 0.
-    first_calls: Annotated[dict[int, int], Meta(max_length=MAX_OBSERVATIONS)] = {}
+    #: The index of the first call that each observation concerns. Without these, all concern call 0.
+    first_calls: Annotated[tuple[int, ...], Meta(max_length=MAX_OBSERVATIONS)] = ()
 
 
 class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):

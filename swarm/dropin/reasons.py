@@ -208,6 +208,7 @@ LISTED_DIRECTORY: Final = Obstacle(
 WITHHELD_FILE: Final = Obstacle(
     Kind.PATH, "it looked for a file that is not sent with its directory:\n  {0}", "To send it, add --read {0}"
 )
+EARLIER_GAP: Final = Obstacle(None, "it may use what an earlier call with a gap has left in its process")
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK
 )
@@ -273,7 +274,7 @@ REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {
 DIFFERENT_RESULT: Final = Obstacle(
     "difference",
     "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
-    "Look for a setting, a program or a system file that differs between the machines.",
+    "Look for a program, a system file or a variable that differs. To send a variable, use --env NAME.",
     spoils_others=True,
 )
 REPEATED_HEADER: Final = Obstacle(

@@ -112,6 +112,9 @@ def enter_bundle(directory: Path) -> None:
         sys.path[:0] = _views[0].layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
         os.replace = posix.replace = _move_across_layers(os.replace)
+    if layout is not None:  # they would name the directories of the worker's login, and shells examine both
+        os.environ["PWD"] = os.getcwd()
+        os.environ.pop("OLDPWD", None)
     file = directory / ARGUMENTS_FILE
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
     # A script imports these for its main block. The sandbox does not have the packages that they need.

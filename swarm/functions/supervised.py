@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarm.content.environment import Clearance, EnvironmentReport, Kind, Supervision
+from swarm.content.environment import EARLIER_CALL, Clearance, EnvironmentReport, Kind, Supervision
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace, refuse_import
@@ -96,6 +96,7 @@ class SupervisedObserver(Reporter):
     def begin_task(self, clearance: Clearance | None, *, is_divisible: bool) -> None:
         self._clearance = clearance
         self._is_divisible = is_divisible
+        self._seen.difference_update(self._repeated)  # this shows whether the task makes them again
         self._supervisor.begin_task(clearance)
         self._update_temporary()
 
@@ -143,10 +144,12 @@ class SupervisedObserver(Reporter):
         self.start()  # the task may have failed before it ran
         self._call = 0
         report = super().report(has_failed=has_failed, returned=returned)
-        calls = {encode_observation(*one): call for one, call in self._first_calls.items() if call}
+        calls = dict.fromkeys(self._repeated.values(), EARLIER_CALL)
+        calls.update((encode_observation(*one), call) for one, call in self._first_calls.items())
         self._first_calls.clear()
-        first_calls = {index: calls[one] for index, one in enumerate(report.observations) if one in calls}
-        supervision = replace(self._supervision, first_calls=first_calls)
+        first_calls = tuple(calls.get(one, 0) for one in report.observations)
+        # A failed task has only one call, and its report has little room.
+        supervision = replace(self._supervision, first_calls=() if has_failed else first_calls)
         if supervision.repeatable_from and not self._is_divisible:
             supervision = replace(supervision, repeatable_from=_ALL_CALLS)
         return replace(report, supervision=supervision)

@@ -8,7 +8,7 @@ from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
 
 #: The variable looks secret, so the host does not get it.
-HOST = "env -u SORT_KEY SWARM_PROCESSES=1"
+HOST = "env -u SORT_KEY -C / SWARM_PROCESSES=1"
 PROGRAM = """
 import multiprocessing, os, sys, time
 
@@ -60,11 +60,11 @@ def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
 
 
 def test_the_summary_names_the_calls_that_cannot_move(caller):
-    source = f"{PROGRAM}    pool.apply(probe, [0]), pool.map(sort, [1, 2])"
+    source = f"{PROGRAM}    pool.apply(probe, [0]), pool.map(sort, [1, 2]), print(pool.apply(os.getenv, ['PWD']))"
 
     done = run(caller, "--on", HOST, "--no-local", "main.py", files={"main.py": source})
 
-    assert done.returncode == 0
+    assert (done.returncode, done.stdout) == (0, f"{caller.directory}\n")
     summary = done.stderr.partition("Results may be wrong.")[2].splitlines()
     assert [line for line in summary if "main." in line] == ["  main.sort(1): SORT_KEY", "  main.sort(2): SORT_KEY"]
 
@@ -72,7 +72,9 @@ def test_the_summary_names_the_calls_that_cannot_move(caller):
 def test_a_host_that_forbids_the_supervisor_works_and_says_so_once(caller):
     files = {"main.py": f"{PROGRAM}    pool.map(probe, [1, 1])", "confine.py": CONFINE}
 
-    done = run(caller, "--on", f"{HOST} {sys.executable} confine.py", "--no-local", "main.py", files=files)
+    done = run(
+        caller, "--on", f"{HOST} {sys.executable} {caller.directory}/confine.py", "--no-local", "main.py", files=files
+    )
 
     assert (caller.directory / "probed").read_text() == "1\n1\n", done.stderr
     assert done.stderr.count("A worker cannot see") == 1

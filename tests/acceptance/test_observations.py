@@ -70,7 +70,7 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
     hosts = ["data.invalid", "name.invalid", "192.0.2.1:81", "192.0.2.1:82", "localhost:83", "localhost:84"]
     assert list_names(report, Kind.NETWORK) == hosts
     assert done.stdout == "ConnectionRefusedError\n"
-    assert "invalid" not in done.stderr
+    assert "it needs the network (data.invalid)" in done.stderr
 
 
 def test_what_needs_no_network_is_not_reported(caller):
@@ -131,7 +131,8 @@ def test_later_reports_repeat_what_the_process_has_lacked(caller):
     assert set(second.observations) < set(first.observations)
     assert [name[-1] for _, name in last.observations[:11]] == [*"y" * 10, "x"]
     assert not last.is_partial
-    assert done.stderr.count("looked for files that only this machine has") == 1
+    assert done.stderr.count("call() looked for files that only this machine has") == 1
+    assert "The run is incomplete." in done.stderr
 
 
 def test_the_client_takes_back_a_task_that_no_worker_has_started(caller):

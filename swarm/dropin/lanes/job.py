@@ -194,7 +194,7 @@ class JobLane(Lane):
 
         def read() -> tuple[bool, Any]:
             outcome = outcomes.read(index, author, self._swarm.gaps)
-            if gap := outcomes.verdict.find_gap(index):
+            if gap := outcomes.verdict.explain(index):
                 get_summary().add_gap(call.id, call.context.name + summarize_calls([call]), gap)
             return outcome
 

@@ -17,13 +17,15 @@ from swarm.api.results import Result
 from swarm.code.differences import find_differences, find_providers
 from swarm.code.installed import Provider
 from swarm.code.packing import Project
-from swarm.content.environment import TEMPORARY_NAME, EnvironmentReport, Kind, Observation
+from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.layout import CACHE_NAME
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.files.listing import WITHHELD_PATHS, is_shared
+from swarm.dropin.files.rules import check_paths
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
+from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
@@ -63,8 +65,15 @@ class Verdict(NamedTuple):
 
     def find_gap(self, index: float) -> Obstacle | None:
         """Return the gap that best explains a call's result."""
-        gaps = [gap for first, gap in sorted(self.gaps.items(), reverse=True) if first <= index]
-        return min(gaps, key=_rank, default=None)
+        gaps = [gap for first, gap in sorted(self.gaps.items(), reverse=True) if 0 <= first <= index]
+        return min(gaps, key=_rank, default=self.gaps.get(EARLIER_CALL))
+
+    def explain(self, index: int) -> Obstacle | None:
+        """Return the same for a kept result, but do not blame its call for what an earlier one has done."""
+        gap = self.find_gap(index)
+        if gap is None or any(0 <= first <= index for first in self.gaps):
+            return gap
+        return reasons.EARLIER_GAP
 
 
 class Findings:
@@ -81,7 +90,7 @@ class Findings:
         verdict = Verdict({}, set())
         if (report := read_environment(result)) is None:
             return verdict
-        first_calls = report.supervision.first_calls if report.supervision else {}
+        first_calls = dict(enumerate(report.supervision.first_calls)) if report.supervision else {}
         for index, observation in enumerate(report.observations):
             providers, gap = self._judge_once(observation, bundle.get_project(used), used, report)
             verdict.providers.update(providers)
@@ -91,7 +100,7 @@ class Findings:
             if call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call]):
                 verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
         if path := _find_withheld(report, bundle.get_project(used)):
-            verdict.gaps.setdefault(0, reasons.WITHHELD_FILE.about(shell.quote(escape_line(show_path(path)))))
+            verdict.gaps.setdefault(0, _describe_withheld(path))
         if report.is_partial:
             verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
         if _names_temporary_file(result.raw_record or b"", report):
@@ -132,6 +141,15 @@ def _find_withheld(report: EnvironmentReport, project: Project) -> Path | None:
         if project.layout is not None and not is_optional and not is_shared(project.layout, path):
             return path
     return None
+
+
+def _describe_withheld(path: Path) -> Obstacle:
+    gap = reasons.WITHHELD_FILE.about(shell.quote(escape_line(show_path(path))))
+    try:
+        check_paths([path])
+    except ConfigurationError:
+        return gap._replace(remedy="That cannot be shared. Read it in the program, and pass the values as arguments.")
+    return gap
 
 
 def _rank(gap: Obstacle) -> tuple[bool, bool]:

@@ -127,6 +127,8 @@ class SentPickledRoute(PickledRoute, SentRoute):
         """Inspect a result, unless it does not count."""
         if self.find_missed_variable(result) is not None or self.find_gap(result) is not None:
             return False
+        if (report := read_environment(result)) is not None and report.is_in_place:
+            return False  # the warnings would advise sharing files, so only the summary names its gaps
         return SentRoute.review(self, result)
 
     def repeat_warnings(self, result: Result) -> None:

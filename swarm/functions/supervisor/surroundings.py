@@ -142,6 +142,8 @@ class Surroundings:
         if self.in_place is not None:
             return [*self.libraries, self._bundle, os.fsdecode(self.in_place.records)]
         paths = [swarm.__path__[0], f"{self._bundle}/inputs", "/runtime"]
+        if not self.is_sandbox:  # the worker's own packages are on the path too
+            paths += (one for one in sys.path if not find_root(os.path.realpath(one), [self._bundle]))
         if self.view is not None:
             paths.append(self._code)
         if sys.prefix != sys.base_prefix:  # otherwise, it is the caller's own, which may have files of no package

@@ -145,7 +145,7 @@ def test_a_call_that_cannot_move_is_never_stopped(supervise):
     miss = "os.path.exists('../host/input')"
     assert supervise(f"{miss}; open('new', 'w')", cleared=None).values == [None]
     task = supervise("pass", f"open('new', 'w'); {miss}; open('new', 'w')")
-    assert (task.values, task.repeatable_from, list(task.first_calls.values())) == ([None, None], 2, [1])
+    assert (task.values, task.repeatable_from, task.first_calls) == ([None, None], 2, [1])
 
 
 def test_a_stop_leaves_nothing_unreported_that_a_repetition_could_find(supervise, tmp_path):
