@@ -114,7 +114,7 @@ with multiprocessing.Pool(2) as pool:
     assert done.stdout.startswith("[False, True] [("), done.stderr  # the first process is bubblewrap's
     assert "diary.txt" not in done.stdout
     assert "work-" not in done.stdout
-    assert "belongs to none of its packages" in done.stderr
+    assert "looked for files that only this machine has" in done.stderr
 
 
 def test_calls_that_need_what_a_user_has_added_to_an_environment_run_here(caller):

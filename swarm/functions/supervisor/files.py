@@ -191,7 +191,9 @@ class Files:
 
     def _note_listing(self, path: str, zone: Zone) -> None:
         surroundings = self._surroundings
-        if zone is Zone.HOST and surroundings.is_installed(path) and not path.startswith(surroundings.libraries):
+        # The caller may have added files to its conda environment, which a sandbox has at the same path.
+        is_callers = surroundings.is_sandbox and path.startswith(f"{sys.prefix}/")
+        if zone is Zone.HOST and surroundings.is_installed(path) and not is_callers:
             return
         if self._find_created(path):  # that may turn out to be a scratch directory
             self._add_missed(path + MEMBERS)
