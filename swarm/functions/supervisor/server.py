@@ -26,7 +26,7 @@ from swarm.functions.supervisor.record import Finding, Record, Refused
 from swarm.functions.supervisor.sockets import Sockets
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.supervisor.system_calls import WRITES, Operand
-from swarm.functions.supervisor.tracing import Stop, Tracer
+from swarm.functions.supervisor.tracing import Stop, Tracer, is_link
 
 __all__: list[str] = []
 
@@ -55,15 +55,17 @@ class Server:
         self._files: Final = Files(surroundings, self._record)
         self._commands: Final = Commands(surroundings, self._record)
         self._sockets: Final = Sockets(surroundings, self._record)
-        self._resolve_directory: Final = functools.lru_cache(10_000)(os.path.realpath)
+        self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
 
     def serve(self) -> None:
         for thread in self._tracer.iter_stopped():
             if self._pid not in self._tracer.threads:  # a call has left a daemon, which cannot lose its filter
                 continue
-            with contextlib.suppress(ProcessLookupError):  # the thread has been killed
+            try:
                 self._handle(Stop(thread))
+            except ProcessLookupError:  # the thread has been killed
+                continue
             self._tracer.is_stepping = bool(self._files.watched) and self._memory.state.is_guarded
 
     def begin_task(self, clearance: Any) -> None:
@@ -184,9 +186,9 @@ class Server:
         directory, _, name = path.rpartition("/")
         if not follows_link and not os.path.isfile(path):  # a directory, or a link to one, may be about to change
             self._resolve_directory.cache_clear()
-        if name in ("", os.curdir, os.pardir) or (follows_link and os.path.islink(path)):
+        if name in ("", os.curdir, os.pardir) or (follows_link and is_link(path)):
             return os.path.realpath(path)
-        return f"{self._resolve_directory(f'{directory}/').rstrip('/')}/{name}"
+        return self._resolve_directory(directory) + name
 
     def _answer(self, method: str, *arguments: object) -> None:
         if (reply := getattr(self, method)(*arguments)) is not None:
@@ -212,6 +214,11 @@ class Server:
         for pid in (self._pid, *self._list_descendants()):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, STOP_SIGNAL if pid == self._pid and not is_overdue else signal.SIGKILL)
+
+
+def _resolve_directory(path: str) -> str:
+    """Return a directory's real path, with a slash at its end."""
+    return os.path.join(os.path.realpath(f"{path}/"), "")
 
 
 def _read_path(stop: Stop, operand: Operand) -> str:
@@ -241,7 +248,7 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
         flags, mode = struct.unpack("QQ", stop.read(flags, 16))
     creates = bool(flags & os.O_CREAT)
     if flags & (os.O_PATH | os.O_DIRECTORY) or not flags & (WRITING_FLAGS | os.O_CREAT):  # O_TMPFILE has the second
-        return [Event(Operation.READ, path, is_library=is_library)]
+        return [Event(Operation.READ, path, False, False, is_library)]
     if creates and flags & WRITING_FLAGS == os.O_RDWR:  # as databases are opened
         operations = [Operation.CONNECT]
     else:

@@ -43,11 +43,14 @@ _RESULT_REGISTER: Final = (1, 0) if IS_ARM else (1, 10)
 _FIRST_ARGUMENT_REGISTER: Final = (1, 0) if IS_ARM else (1, 14)
 #: A function may keep data this far below the stack pointer.
 _RED_ZONE_BYTES: Final = 128
+#: Most paths are shorter than this.
+_TEXT_BYTES: Final = 256
 
 _Vector: Final = ctypes.c_size_t * 2
-_libc: Final = ctypes.CDLL(None, use_errno=True)
+_libc: Final = ctypes.PyDLL(None, use_errno=True)  # none of these functions blocks
 _info: Final = ctypes.create_string_buffer(_INFO.size)
 _page: Final = ctypes.create_string_buffer(mmap.PAGESIZE)
+_page_view: Final = memoryview(_page)
 _local: Final = _Vector(ctypes.addressof(_page), mmap.PAGESIZE)
 _remote: Final = _Vector()
 
@@ -62,6 +65,11 @@ def install_filter(instructions: bytes) -> None:
     program = struct.pack("HP", len(instructions) // 8, ctypes.addressof(buffer))
     _check(_libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
     _check(_libc.syscall(_SYS_SECCOMP, _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_SPEC_ALLOW, program))
+
+
+def is_link(path: str) -> bool:
+    """Return the same as ``os.path.islink``, without the cost of building a status."""
+    return bool(_libc.readlink(os.fsencode(path), _page, 1) > 0)
 
 
 class Stop:
@@ -82,19 +90,21 @@ class Stop:
 
     def get_integer(self, position: int) -> int:
         """Return an argument that is a C ``int``, such as a descriptor."""
-        return ctypes.c_int(self.arguments[position]).value
+        return (self.arguments[position] + 2**31) % 2**32 - 2**31
 
     def read(self, address: int, size_bytes: int) -> bytes:
         """Return up to a page of the thread's memory."""
         _remote[0] = address
         _remote[1] = size_bytes
         count = _check(_libc.process_vm_readv(self.thread, _local, 1, _remote, 1, 0))
-        return _page.raw[:count]
+        return _page_view[:count].tobytes()
 
     def read_text(self, address: int) -> str:
         text = b""
         while True:  # the next page may not exist
-            piece, end, _ = self.read(address, mmap.PAGESIZE - address % mmap.PAGESIZE).partition(b"\0")
+            piece, end, _ = self.read(address, min(_TEXT_BYTES, mmap.PAGESIZE - address % mmap.PAGESIZE)).partition(
+                b"\0"
+            )
             text += piece
             address += len(piece)
             if end:
