@@ -81,8 +81,8 @@ class SupervisedObserver(Reporter):
         for owner, name in _CODE_SEARCHES:
             self.ignore(owner, name)
         self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
-        # Unless it is strict, its result is the same for a missing path.
-        self._assign_role(os.path, "realpath", lambda *_, strict=False, **__: Role.PROGRAM if strict else Role.WORKER)
+        self._assign_role(os.path, "realpath", _find_resolver_role)
+        self._assign_role(Path, "resolve", _find_resolver_role)
         if self._view is not None and self._view.layout.shared:
             os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
             for field in _STATUS_FIELDS:
@@ -246,6 +246,11 @@ class SupervisedObserver(Reporter):
                 self._add(Kind.ATTRIBUTES, self._shorten(path))
         if uses.stray is not None:
             view.stray.refuse(uses.stray)
+
+
+def _find_resolver_role(_path: object = None, strict: bool = False, **_options: object) -> Role:
+    """Unless resolving a path is strict, its result is the same if that path is missing."""
+    return Role.PROGRAM if strict else Role.WORKER
 
 
 def _take_paths(inodes: set[int], operations: Collection[tuple[Operation, str]]) -> set[str]:

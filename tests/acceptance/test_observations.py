@@ -57,6 +57,7 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
             lambda: socket.gethostbyname("name.invalid"),
             lambda: socket.socket().connect_ex(("192.0.2.1", 81)),
             lambda: socket.socket(type=socket.SOCK_DGRAM).sendto(b"", ("192.0.2.1", 82)),
+            lambda: socket.socket(type=socket.SOCK_DGRAM).connect(("192.0.2.1", 80)),
             lambda: socket.create_connection(("localhost", 83), timeout=5),
             lambda: asyncio.run(asyncio.open_connection("127.0.0.1", 84)),
         ):
@@ -67,7 +68,15 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
         return type(last).__name__
     """
     done, (report,) = observe(caller, body)
-    hosts = ["data.invalid", "name.invalid", "192.0.2.1:81", "192.0.2.1:82", "localhost:83", "localhost:84"]
+    hosts = [
+        "data.invalid",
+        "name.invalid",
+        "192.0.2.1:81",
+        "192.0.2.1:82",
+        "192.0.2.1:80",
+        "localhost:83",
+        "localhost:84",
+    ]
     assert list_names(report, Kind.NETWORK) == hosts
     assert done.stdout == "ConnectionRefusedError\n"
     assert "it needs the network (data.invalid)" in done.stderr

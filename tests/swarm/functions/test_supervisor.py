@@ -118,9 +118,10 @@ def test_what_belongs_to_the_machine_or_to_the_call_is_no_finding(supervise):
         "server = socket.create_server(('127.0.0.1', 0)); socket.create_connection(server.getsockname())",
         "os.path.realpath('../host/script.py'); __import__('linecache').getline(top + '/../host/script.py', 1)",
         "os.makedirs('.', exist_ok=True)",
+        "pathlib.Path('../host/script.py').resolve()",
         "shell('mkdir ../host/job; cat ../host/job/absent ../host/job/*; rm -r ../host/job; ls ../host/job')",
     )
-    assert (task.found, task.repeatable_from, task.values) == (set(), 0, [None] * 8)
+    assert (task.found, task.repeatable_from, task.values) == (set(), 0, [None] * 9)
 
 
 @pytest.mark.parametrize(
