@@ -209,6 +209,9 @@ class Witness:
         return count_written_bytes(only_main_thread=only_main_thread) - known_bytes
 
     def _has_stored_elsewhere(self, written: dict[bytes, Identity]) -> bool:
+        """Return whether a task has written to a disk, although its only known outputs are unchanged logs."""
+        if written.keys() - self.files.initial_sizes.keys():  # even a removed file leaves pages in the count
+            return False
         return count_stored_bytes() > self._stored_bytes and not self._measure_growth(written)
 
     def _has_surplus(self, file_bytes: float) -> bool:

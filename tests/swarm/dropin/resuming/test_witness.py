@@ -163,6 +163,7 @@ def save(size=10):
         "end = socket.create_server(('127.0.0.1', 0)); link = socket.create_connection(end.getsockname())": "reused",
         "libc.write(link.fileno(), b'text', 4); save()": "while kept",
         "time.sleep(0.05)  # the clock for files is coarse": "reused",
+        "with tempfile.TemporaryFile() as file: file.write(b'text')": "reused",
         "subprocess.check_output('echo 1 | tee .hid$1den', shell=True)": "repeated",
         "base = sqlite3.connect('base'); base.execute('create table c (d)'); base.close()": "reused",
         "multiprocessing.Lock()": "reused",
