@@ -114,6 +114,8 @@ class Reporter(CallWatcher, abc.ABC):
         in_place: The same, if they are the caller's own.
     """
 
+    _is_supervised = False
+
     def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
@@ -142,7 +144,6 @@ class Reporter(CallWatcher, abc.ABC):
         #: The paths in the scratch space that need no further report.
         self._known: Final = {self._home, *glob.glob(f"{glob.escape(self._scratch)}/*")}
         self._list_directory: Final = os.listdir
-        self._repeats = view is not None
 
     @property
     def lacks_variable(self) -> bool:
@@ -203,7 +204,7 @@ class Reporter(CallWatcher, abc.ABC):
             self._new = []
         new = {one: encode_observation(*one) for one in candidates if not _is_provided(*one)}
         is_partial = _fill_report(observations, new.values())
-        if self._repeats:
+        if self._view is not None or self._is_supervised:
             self._repeat(observations, new)
         observations = _add_if_room(observations, optional)
         return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial, read_files, uses=uses)
@@ -351,7 +352,7 @@ class Reporter(CallWatcher, abc.ABC):
         elif self._view is None:
             paths = self._find_new(self._scratch, ".") + self._find_new(self._home, ".")
         else:
-            paths = self._view.report_unshared()
+            paths = self._view.report_unshared(with_hidden=self._is_supervised)
         if self._written:
             paths += filter(os.path.isfile, self._written - self._known)
             self._written = set()

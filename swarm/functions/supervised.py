@@ -50,11 +50,11 @@ _ALL_CALLS: Final = 2**31
 class SupervisedObserver(Reporter):
     """The observer that uses ``swarm.functions.supervisor``."""
 
+    _is_supervised = True
     _supervisor: Supervisor
 
     def __init__(self, code: Path, view: View | None = None, in_place: InPlace | None = None) -> None:
         super().__init__(code, view, in_place)
-        self._repeats = True
         self._is_started = False
         self._surroundings: Final = Surroundings(code, view, in_place)
         self._ignored: Final[set[tuple[object, str]]] = set()

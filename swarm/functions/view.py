@@ -140,7 +140,7 @@ class View:
         if on_imported is not None:
             on_imported()
 
-    def report_unshared(self) -> list[str]:
+    def report_unshared(self, *, with_hidden: bool) -> list[str]:
         """Name the new outputs outside the shared paths in the changes, and return a few of them for a warning."""
         if self._reported_count > _MAX_REPORTED and not self.layout.shared:
             return []
@@ -150,7 +150,7 @@ class View:
             entry = Entry(os.fsencode(UPPER_LAYER), Action.UNSHARED, len(names))
             with contextlib.suppress(OSError):  # the call has filled the memory, and its changes matter more
                 self._save([Stored(entry, io.BytesIO(names))], 0, 0)
-        if not self.layout.shared:  # nothing can be lost, and a hidden file is probably an unknown library's
+        if not (self.layout.shared or with_hidden):  # a hidden file is probably an unknown library's
             paths = [path for path in paths if "/." not in path.removeprefix(self.layout.directory)]
         self._reported_count += len(paths)
         return list({os.path.dirname(path): path for path in reversed(paths)}.values())[:_MAX_REPORTED]

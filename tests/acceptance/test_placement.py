@@ -398,6 +398,11 @@ print(*hosts, file=sys.stderr)
     assert (caller.home / "shared/new").exists() == (gap == "read-only")
 
 
+def test_a_hidden_output_arrives_although_no_path_is_shared(caller):
+    run(caller, "multiprocessing.Pool().apply(os.system, ['mkdir -p .state; echo 1 > .state/count'])")
+    assert (caller.home / ".state/count").read_text() == "1\n"
+
+
 #: What a call does, and whether it needs ``lab-tool``, which only the caller has. Neither machine has ``absent``.
 COMMANDS = {
     "os.system('lab-tool > /dev/null 2>&1')": True,
