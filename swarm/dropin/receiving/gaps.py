@@ -49,6 +49,8 @@ __all__: list[str] = []
 
 #: Each stop costs a process, so a function stays here if this many have turned out to be needless.
 _MAX_NEEDLESS_STOPS: Final = 20
+#: Many processes may stop for the same findings at once, but a faulty worker must not repeat a call for ever.
+_MAX_STOPPED_TASKS: Final = 1000
 #: Every task carries the cleared findings.
 _MAX_CLEARED: Final = 2000
 _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
@@ -72,8 +74,8 @@ class Gaps:
         self._is_isolated: Final = is_isolated
         variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
         self.clearance = Clearance(variables=variables, machine=identify_machine())
-        #: The findings for which calls of each function have been stopped needlessly.
-        self._stops: Final[dict[str, set[frozenset[int]]]] = collections.defaultdict(set)
+        #: The findings for which calls of each function have been stopped needlessly, by task.
+        self._stops: Final[dict[str, dict[str, frozenset[int]]]] = collections.defaultdict(dict)
         #: The own lane runs calls anyway, so it confirms every exception, and not only the first of a type.
         self.is_sharing: Final = router.placement is Placement.BOTH
         self._lock: Final = threading.RLock()
@@ -100,7 +102,7 @@ class Gaps:
             gap = verdict.find_gap(math.inf) or (_add_packages(function, lacking, bundle) if lacking else None)
             is_void = _was_stopped(result, report)
             if self._needs_host(report) or (gap is None and used not in self._tainted):
-                self._clear(function, report)
+                self._clear(function, result.task, report)
                 return reasons.TAINTED if is_void else None
             if not (is_void or self.can_repeat(result)):
                 if gap is not None and not gap.is_repaired:
@@ -169,15 +171,17 @@ class Gaps:
         """Return whether calls would not work here. If the own lane has their function too, they must."""
         return not self.is_sharing and report.supervision is not None and needs_host(report)
 
-    def _clear(self, function: str, report: EnvironmentReport) -> None:
+    def _clear(self, function: str, task: str, report: EnvironmentReport) -> None:
         """Tell workers that a report's findings need not stop a call."""
-        if report.supervision is None or not (doubts := frozenset(report.supervision.doubts)):
+        if report.supervision is None:
             return
+        doubts = frozenset(report.supervision.doubts)
         earlier = self.clearance.findings if len(self.clearance.findings) < _MAX_CLEARED else frozenset()
         self.clearance = msgspec.structs.replace(self.clearance, findings=earlier | doubts)
         if report.supervision.is_stopped:
-            self._stops[function].add(doubts)
-            if len(self._stops[function]) > _MAX_NEEDLESS_STOPS:
+            stops = self._stops[function]
+            stops[task] = doubts
+            if len(set(stops.values())) > _MAX_NEEDLESS_STOPS or len(stops) > _MAX_STOPPED_TASKS:
                 self.router.keep_call(function, reasons.NEEDLESS_STOPS)
 
 

@@ -4,6 +4,7 @@ import os
 import random
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -62,6 +63,16 @@ def test_a_supervised_call_is_repeated_unless_it_has_had_an_effect_or_needs_its_
 @pytest.mark.parametrize("options", [{"is_isolated": False}, {"is_ordered": True}])
 def test_a_call_is_not_repeated_if_that_could_repeat_or_reorder_effects(options):
     assert create_gaps(**options).judge_error("f", 1, FAILURE, ValueError()) is None
+
+
+def test_a_worker_that_stops_every_call_does_not_keep_its_function_for_ever():
+    gaps = create_gaps(is_isolated=False)
+    bundle = SimpleNamespace(get_project=lambda _: None, select_lacking=lambda *_: [])
+    report = encode_report(None, "", environment=EnvironmentReport("3.11", supervision=Supervision(is_stopped=True)))
+    for number in range(1001):
+        assert gaps.router.admits_function("stop")
+        gaps.judge_task("stop", Result(task=str(number), urls=(), status=Status.FAILED, report=report), bundle, None)
+    assert not gaps.router.admits_function("stop")
 
 
 def test_a_caveat_waits_until_it_is_released(monkeypatch):
