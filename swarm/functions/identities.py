@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from swarm.content.layout import find_root
-from swarm.functions.in_place import NETWORK_TYPE
 from swarm.functions.unshared import read_mounts
+from swarm.process.disks import is_network_type
 
 __all__: list[str] = []
 
@@ -110,5 +110,5 @@ def identify_machine() -> str:
 @functools.cache
 def _list_network_mounts() -> list[str]:
     with contextlib.suppress(OSError):
-        return [path for path, kind in read_mounts().items() if NETWORK_TYPE.fullmatch(kind)]
+        return [path for path, kind in read_mounts().items() if is_network_type(kind)]
     return []

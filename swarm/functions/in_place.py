@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 import json
 import os
-import re
 import sys
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
@@ -17,12 +16,12 @@ from swarm.errors import ConfigurationError
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, Operation, decode_event
 from swarm.functions.unshared import read_mounts
 from swarm.functions.wrappers import find_caller
+from swarm.process.disks import is_network_type
 
 __all__: list[str] = []
 
 #: A worker sets this for such a process, to a JSON list of the paths that are known to be shared, and ``records``.
 IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
-NETWORK_TYPE: Final = re.compile(r"9p|afs|autofs|beegfs|ceph|cifs|fuse.*|gfs2|gpfs|lustre|nfs\d?|panfs|smb3|wekafs")
 _DESTRUCTIVE: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE, Operation.REPLACE, Operation.TRUNCATE})
 
 
@@ -56,7 +55,7 @@ class InPlace:
     def is_shared(self, path: str) -> bool:
         """Return whether the caller presumably sees a path: it is on a verified file system, or on a remote one."""
         mount = self._find_mount(os.path.dirname(os.path.abspath(path)))
-        return mount in self._shared_mounts or NETWORK_TYPE.fullmatch(self._mounts.get(mount, "")) is not None
+        return mount in self._shared_mounts or is_network_type(self._mounts.get(mount, ""))
 
     def check_paths(self) -> None:
         for path in (self.layout.directory, *self.layout.shared):  # a later pool may have others than the first

@@ -14,8 +14,10 @@ from typing import Final
 __all__: list[str] = []
 
 NO_LOCK_ERRNOS: Final = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
-#: The prefixes of the file systems' types. SQLite's write-ahead log needs shared memory, which these may not provide.
-_NETWORK_TYPES: Final = ("9p", "afs", "beegfs", "ceph", "cifs", "fuse", "gpfs", "lustre", "nfs", "panfs", "smb", "weka")
+_NETWORK_PREFIXES: Final = (
+    *("9p", "afs", "autofs", "beegfs", "ceph", "cifs", "fuse"),
+    *("gfs2", "gpfs", "lustre", "nfs", "panfs", "smb", "weka"),
+)
 _MIN_FREE_BYTES: Final = 100_000_000
 
 
@@ -43,14 +45,19 @@ def open_local_directory(
     raise OSError(errno.ENOSPC, "no temporary directory has free space and file locks")
 
 
+def is_network_type(kind: str) -> bool:
+    """Return whether other machines may share a type of file system."""
+    return kind.startswith(_NETWORK_PREFIXES)
+
+
 def supports_sqlite(directory: Path) -> bool:
-    """Return whether a directory is on a local disk with locks."""
+    """Return whether a directory is on a local disk with locks. A write-ahead log also needs shared memory."""
     import psutil  # an agent starts without it
 
     path = directory.resolve()
     types = {Path(mount.mountpoint): mount.fstype for mount in psutil.disk_partitions(all=True)}
     kind = next((types[parent] for parent in (path, *path.parents) if parent in types), "")
-    return not kind.startswith(_NETWORK_TYPES) and _has_locks(path)
+    return not is_network_type(kind) and _has_locks(path)
 
 
 def _has_locks(directory: Path) -> bool:
