@@ -144,12 +144,15 @@ class SupervisedObserver(Reporter):
         self.start()  # the task may have failed before it ran
         self._call = 0
         report = super().report(has_failed=has_failed, returned=returned)
-        calls = dict.fromkeys(self._repeated.values(), EARLIER_CALL)
-        calls.update((encode_observation(*one), call) for one, call in self._first_calls.items())
+        own = {encode_observation(*one): call for one, call in self._first_calls.items()}
         self._first_calls.clear()
-        first_calls = tuple(calls.get(one, 0) for one in report.observations)
-        # A failed task has only one call, and its report has little room.
-        supervision = replace(self._supervision, first_calls=() if has_failed else first_calls)
+        supervision = self._supervision
+        if has_failed:
+            # A failed task has only one call, and no room for indexes. The caller names the first gap that it finds.
+            report = replace(report, observations=tuple(sorted(report.observations, key=lambda one: one not in own)))
+        else:
+            calls = dict.fromkeys(self._repeated.values(), EARLIER_CALL) | own
+            supervision = replace(supervision, first_calls=tuple(calls.get(one, 0) for one in report.observations))
         if supervision.repeatable_from and not self._is_divisible:
             supervision = replace(supervision, repeatable_from=_ALL_CALLS)
         return replace(report, supervision=supervision)

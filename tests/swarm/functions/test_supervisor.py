@@ -250,3 +250,12 @@ def test_a_process_that_is_already_traced_gets_the_fallback(supervise):
     assert supervise(f"value = subprocess.check_output([sys.executable, '-Bc', {test!r}], text=True)").values == [
         "False\n"
     ]
+
+
+def test_a_failed_call_reports_its_own_miss_before_those_of_earlier_calls(supervise):
+    call = """
+        libc.fopen(b'../host/{}', b'r')
+        report = observer.report(has_failed=True)
+        value = [os.path.basename(name) for kind, name in report.observations if kind == 'path']
+    """
+    assert supervise(*map(call.format, "abc")).values == [["a"], ["b", "a"], ["c", "a", "b"]]
