@@ -39,7 +39,7 @@ layout = Layout(directory=os.getcwd(), home=os.getcwd())
 view = types.SimpleNamespace(layout=layout, recorder=SandboxRecorder(layout), prefix="", is_importing=False)
 view.install_hooks = lambda: None
 view.has_directory = lambda _: False
-view.report_unshared = list
+view.report_unshared = lambda with_hidden: []
 observer = Observer(pathlib.Path("bundle/code").absolute(), view)
 observer.install()
 import markupsafe._speedups
