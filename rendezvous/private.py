@@ -62,9 +62,12 @@ class _Root:
 
     def __init__(self, directory: Path) -> None:
         self.result_key = secrets.token_hex()
+        self.added_label = f"added:{secrets.token_hex(8)}"  # the ledger remembers the labels of earlier runs' workers
+        self.added_workers: set[str] = set()
         self._directory: Final = directory
         self._data = directory / "root"
         self._socket: Final = str(directory / "workers")
+        self._added_socket: Final = str(directory / "added")
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
 
     async def serve(
@@ -76,12 +79,13 @@ class _Root:
                 self.result_key = derive_result_key(self._data, command)
             await asyncio.to_thread(_import_root)
             if not stop.is_set():
-                from rendezvous.private_root import serve_hub
+                from rendezvous.private_root import AddedHosts, serve_hub
 
                 async with open_working_copy(self._data, hub.messages.say_once, ended) as data:
                     if data != self._data:
                         note_working_copy(self._directory, self._data, data)
-                    await serve_hub(data, self._socket, hub, on_ready=self._api.set_result, stop=stop)
+                    added = AddedHosts(self._added_socket, self.added_label, self.added_workers)
+                    await serve_hub(data, self._socket, hub, added, on_ready=self._api.set_result, stop=stop)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the program can still use its own machine
             hub.messages.say(f"The root for --on has failed: {exc}", _DISK_HINT)
             if not self._api.done():
@@ -91,13 +95,13 @@ class _Root:
         api = await self._get_api()
         if journal is not None:
             note_journal(self._data, Path(journal))
-        return {**api.login, "result_key": self.result_key}
+        return {**api.login, "result_key": self.result_key, "added_label": self.added_label}
 
     async def invite(self) -> str:
         return await (await self._get_api()).invite()
 
-    async def connect(self) -> Socket:
-        return await asyncio.open_unix_connection(self._socket)
+    async def connect(self, *, is_added: bool) -> Socket:
+        return await asyncio.open_unix_connection(self._added_socket if is_added else self._socket)
 
     def count_processes(self, label: str) -> int:
         return self._api.result().count_processes(label)

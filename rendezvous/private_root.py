@@ -6,15 +6,16 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from rendezvous import root
 from rendezvous.api.app import build_app
+from rendezvous.api.http.auth import bearer
 from rendezvous.api.http.protocol import ApiRunner
-from rendezvous.api.http.request import Route
+from rendezvous.api.http.request import Caller, Route
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.routes import ROUTES
 from rendezvous.fleet.worker import Worker
@@ -39,12 +40,25 @@ __all__: list[str] = []
 _COMMON_PATHS: Final = ("/settings", "/v1/enrolments", "/v1/uploads/{id}")
 #: With these, a worker could make the root contact an address of its choice.
 _OUTGOING_PATHS: Final = ("/v1/peer", "/v1/robots", "/v1/tasks/{id}/session")
+#: These return any result by its CID, such as a file that an added host has written.
+_READING_PATHS: Final = ("/api/v0/cat", "/api/v0/block/get")
 #: A worker's first start may compile all of its modules on a slow disk.
 _INVITE_S: Final = 3600.0
 _LOOPBACK_PREFIXES: Final = ("/ip4/127.", "/ip6/::1/")
 _UNLOCK_INTERVAL_S: Final = 0.05
 #: A program's unfinished jobs are among its latest.
 _RECENT_JOBS: Final = 100
+
+
+class AddedHosts(NamedTuple):
+    """The socket to which the hub forwards the connections of added hosts, their label, and their workers."""
+
+    socket: str
+    label: str
+    workers: set[str]
+
+    def has_sent(self, request: web.Request) -> bool:
+        return bool(request.get_extra_info("sockname") == self.socket)
 
 
 class HostsApi:
@@ -111,20 +125,22 @@ class HostsApi:
 
 
 async def serve_hub(
-    data: Path, socket: str, hub: Hub, *, on_ready: Callable[[HostsApi], None], stop: asyncio.Event
+    data: Path, socket: str, hub: Hub, added: AddedHosts, *, on_ready: Callable[[HostsApi], None], stop: asyncio.Event
 ) -> None:
-    """Run a root until ``stop`` is set. Its hosts reach it through a Unix socket."""
+    """Run a root until ``stop`` is set. Its hosts reach it through Unix sockets."""
     started: list[HostsApi] = []
 
     @contextlib.asynccontextmanager
     async def serve_hosts(resources: root.RootResources) -> AsyncIterator[None]:
         api = HostsApi(resources)
         await api.prepare()
+        resources.server.fleet.reserved_labels[added.label] = added.workers
         started.append(api)
-        runner = ApiRunner(_build_app(resources, hub), access_log=None, shutdown_timeout=root.SHUTDOWN_TIMEOUT_S)
+        runner = ApiRunner(_build_app(resources, hub, added), access_log=None, shutdown_timeout=root.SHUTDOWN_TIMEOUT_S)
         await runner.setup()
         try:
             await web.UnixSite(runner, socket).start()
+            await web.UnixSite(runner, added.socket).start()
             yield
         finally:
             await runner.cleanup()
@@ -143,7 +159,7 @@ def is_for_hosts(route: Route) -> bool:
     return is_for_workers and not route.path.startswith(_OUTGOING_PATHS)
 
 
-def _build_app(resources: root.RootResources, hub: Hub) -> web.Application:
+def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> web.Application:
     async def list_wheels(request: web.Request) -> web.StreamResponse:
         if wheels := hub.list_wheels(request.match_info["name"]):
             return web.json_response(wheels)
@@ -165,13 +181,23 @@ def _build_app(resources: root.RootResources, hub: Hub) -> web.Application:
             await hub.peers.admit_block(request.match_info["cid"])
         return await handler(request)
 
+    @web.middleware
+    async def identify_host(request: web.Request, handler: Handler) -> web.StreamResponse:
+        if added.has_sent(request):
+            caller = await server.keys.caller(bearer(request.headers.get("Authorization")))
+            if isinstance(caller, Caller) and caller.worker is not None:
+                added.workers.add(caller.worker.address)
+        elif request.path in _READING_PATHS:
+            raise web.HTTPNotFound
+        return await handler(request)
+
     server = resources.server
     app = build_app(server, filter(is_for_hosts, ROUTES))
     serve_ipfs_rpc(app, server, may_upload=is_worker(server.keys))
     app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
     app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)
     app.router.add_get("/archives/{name}", send_archive, allow_head=False)
-    app.middlewares.append(pace_inputs)
+    app.middlewares.extend([identify_host, pace_inputs])
     return app
 
 

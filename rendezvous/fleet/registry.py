@@ -111,6 +111,8 @@ class Fleet:
         self.has_leftovers = False
         #: A recent copy of the trusted addresses. The ledger has the last word on every grant.
         self.trusted: frozenset[Address] = frozenset()
+        #: The labels that only certain addresses may have. They are dropped from the hellos of all others.
+        self.reserved_labels: Final[dict[str, set[Address]]] = {}
         #: The reason for a pause of the swarm, as last seen. Polls that skip the ledger are answered with it.
         self.paused: str | None = None
 
@@ -188,6 +190,9 @@ class Fleet:
 
     def record_hello(self, worker: Worker, hello: Hello) -> None:
         """Record the capabilities in a worker's hello. Its peer ID is ignored, because only an enrolment proves one."""
+        for label, addresses in self.reserved_labels.items():
+            if worker.ref.address not in addresses:
+                hello = msgspec.structs.replace(hello, labels=tuple(one for one in hello.labels if one != label))
         worker.hello = hello
         worker.facts = msgspec.structs.replace(
             facts_of(hello), prefix=worker.facts.prefix, is_trusted=worker.ref.address in self.trusted

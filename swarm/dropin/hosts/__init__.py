@@ -12,6 +12,7 @@ In the program:
 In the hub, which ``rendezvous.private`` starts:
 
 - ``hub``: the connections, and the answers to the program.
+- ``trust``: the hosts that the user has added.
 - ``messages``: what the user reads.
 - ``lifecycle``: the decisions when to start, retry and release workers.
 - ``connection``: one run of a place's worker, and its interface to the root.

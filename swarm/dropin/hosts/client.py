@@ -72,6 +72,8 @@ class Survey(NamedTuple):
 
     are_all_in_place: bool
     may_run_in_place: bool
+    has_added: bool
+    are_all_added: bool
 
 
 class Hub:
@@ -80,6 +82,7 @@ class Hub:
     Attributes:
         has_answered: It has started, so a request will not have to wait for that.
         result_key: The key with which hosts sign their pickles, after ``log_in``. See ``swarm.content.signed_pickles``.
+        added_label: The label that keeps a task and its inputs among added hosts, after ``log_in``.
         variables: The environment that it has inherited, if a pool has started it.
     """
 
@@ -87,6 +90,7 @@ class Hub:
         self.directory: Final = directory
         self.has_answered = False
         self.result_key = ""
+        self.added_label = ""
         self.variables: dict[str, str] = {}
 
     @classmethod
@@ -121,6 +125,7 @@ class Hub:
         """Wait for the root, and return the variables with which a new pool logs in. Calls in place use the journal."""
         login = self._request("log_in", journal=journal, pool=pool)
         self.result_key = login["result_key"]
+        self.added_label = login["added_label"]
         return {"SWARM_URL": login["url"], "SWARM_KEY": login["key"], "SWARM_PROFILE": f"{self.directory}/profile"}
 
     def check(self) -> Survey:
@@ -142,6 +147,10 @@ class Hub:
     def allow_wheels(self, wheels: Sequence[tuple[str, str, str]]) -> None:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""
         self._request("allow_wheels", wheels=wheels)
+
+    def is_added(self, worker: str) -> bool:
+        """Return whether the worker with an address has connected from an added host during this run."""
+        return bool(self._request("is_added", worker=worker))
 
     def was_interrupted(self, task: str) -> bool:
         """Return whether a task has lost a host on which it ran in place."""

@@ -142,14 +142,19 @@ def _count_gpus(environment: Mapping[str, str]) -> list[int]:
     return counts
 
 
-def _build_ssh_command(words: list[str], *, is_queued: bool) -> Command:
-    program, *arguments = words
+def split_ssh_arguments(arguments: list[str]) -> tuple[list[str], list[str]]:
+    """Return the options with the destination, and the remote command, which must end with ``sh``."""
     try:
         _, rest = getopt.getopt(arguments, _SSH_OPTIONS)
         _, remote = getopt.getopt(rest[1:], _SSH_OPTIONS)  # options can also follow the destination
     except getopt.GetoptError:  # ssh reports it, unless it is a later version's option
         remote = ["sh"]
-    login = arguments[: len(arguments) - len(remote)]
+    return arguments[: len(arguments) - len(remote)], remote
+
+
+def _build_ssh_command(words: list[str], *, is_queued: bool) -> Command:
+    program, *arguments = words
+    login, remote = split_ssh_arguments(arguments)
     has_guard = is_queued and len(remote) > 1
     if has_guard:
         remote = [_QUEUE_GUARD, shlex.quote(" ".join(remote))]

@@ -23,6 +23,7 @@ from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts, Shell
+from swarm.dropin.hosts.trust import AddedHost
 from swarm.formatting.counts import number_of
 from swarm.privacy.variables import list_inheritable
 
@@ -52,6 +53,9 @@ class Root(Protocol):
 
     #: The key for the hosts whose results are unpickled.
     result_key: str
+    #: The label that only the workers of added hosts can have, and the addresses of those that have connected.
+    added_label: str
+    added_workers: set[str]
 
     async def log_in(self, journal: str | None) -> dict[str, str]:
         """Wait for the start, and return the program's ``url``, ``key`` and ``result_key``, given its journal."""
@@ -59,8 +63,8 @@ class Root(Protocol):
     async def invite(self) -> str:
         """Wait for the start, and return a join link for one trusted worker."""
 
-    async def connect(self) -> Socket:
-        """Open a connection to the routes for workers."""
+    async def connect(self, *, is_added: bool) -> Socket:
+        """Open a host's connection to the routes for workers."""
 
     def count_processes(self, label: str) -> int:
         """Return the number of a worker's processes, or 0 if it has not joined."""
@@ -111,12 +115,14 @@ class Connection:
     """One worker of a place. ``title`` tells it from the place's others.
 
     Attributes:
+        added: The record of its host, if the user has added that.
         is_in_place: Whether its host shares the program's files. It is None until that is known.
         label: The label of its latest worker.
     """
 
-    def __init__(self, place: Place, command: Command, title: str, services: Services) -> None:
+    def __init__(self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None) -> None:
         self.place: Final = place
+        self.added: Final = added
         self.slot: Final = Slot(
             destination=command.destination, is_batch_job=command.is_batch_job, is_step=command.is_step
         )
@@ -232,10 +238,12 @@ class Connection:
         link = Link(
             shell.pipes,
             lambda message: self._services.peers.note_failure(label, str(message.get("no_peer"))[:200]),
-            connect=self._services.root.connect,
+            connect=lambda: self._services.root.connect(is_added=self.added is not None),
             on_records=effects.add if plan.python is not None else lambda _: None,
         )
         options = [f"--label={label}", f"--name={shell.host[:64]}"]
+        if self.added is not None:
+            options.append(f"--label={self._services.root.added_label}")
         if plan.sandbox is not None:
             options += [f"--grant={grant}" for grant in self._services.grants]
         variables = list_inheritable(os.environ) if plan.python else {}  # sh cannot export bash's functions

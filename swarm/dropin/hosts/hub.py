@@ -22,6 +22,7 @@ from swarm.dropin.hosts.peers import Peers
 from swarm.dropin.hosts.setup import Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts
 from swarm.dropin.hosts.start import Program
+from swarm.dropin.hosts.trust import find_added_host
 from swarm.errors import SwarmError
 
 __all__: list[str] = []
@@ -49,9 +50,10 @@ class Hub:
         self._connections: Final[dict[Slot, Connection]] = {}
         for place in program.places:
             commands = build_commands(place, os.environ)
+            added = find_added_host(place)
             for number, command in enumerate(commands, 1):
                 title = place.text if len(commands) == 1 else f"{place.text} #{number}"
-                connection = Connection(place, command, title, self._services)
+                connection = Connection(place, command, title, self._services, added)
                 self._connections[connection.slot] = connection
         self._lifecycle: Final = Lifecycle(list(self._connections))
         #: The package and the URL of each allowed wheel, by its hash.
@@ -120,6 +122,8 @@ class Hub:
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
+        if name == "is_added":
+            return arguments["worker"] in self._services.root.added_workers
         if name == "was_interrupted":
             return arguments["task"] in self._services.interrupted
         if name == "describe_losses":
@@ -143,4 +147,6 @@ class Hub:
         return Survey(
             are_all_in_place=are_all_known and all(one.is_in_place for one in known),
             may_run_in_place=any(one.is_in_place is not False for one in remaining),
+            has_added=any(one.added for one in remaining),
+            are_all_added=all(one.added for one in self._connections.values()),  # a failed place may be tried again
         )
