@@ -13,6 +13,7 @@ __all__: list[str] = []
 #: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {
     "python": "swarm.cli.jobs.python:python",
+    "hosts": "swarm.cli.network.hosts:hosts",
     "try": "swarm.cli.crawling.try_pages:try_pages",
     "crawl": "swarm.cli.crawling.crawl:crawl",
     "login": "swarm.cli.network.login:login",
@@ -62,9 +63,9 @@ def cli() -> None:
 
     To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'.
 
-    To use machines that you can log in to, run 'swarm python --on HOST,HOST SCRIPT'. To share machines with other
-    people, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code' command that it prints on
-    the others.
+    To use machines that you can log in to, run 'swarm hosts add HOST' once, and then 'swarm python --on HOST SCRIPT'.
+    To share machines with other people, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code'
+    command that it prints on the others.
 
     To crawl a site, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with the same
     arguments.

@@ -8,7 +8,7 @@ from swarm.crawler.jobs.options import SECTIONS
 from swarm.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
-    "Programs": ("python",),
+    "Programs": ("python", "hosts"),
     "Jobs and tasks": (
         *("ls", "show", "search", "watch", "why", "results", "publish"),
         *("pause", "resume", "cancel", "retry", "rm"),

@@ -1,17 +1,18 @@
-"""The pickles of hosts that can change the program's code anyway.
+"""The pickles of added hosts, and of those that can change the program's code anyway.
 
-A hub gives its key only to a host that has shown that ability. One job may have other hosts too, and ``--resume`` reads
-the results of hosts that have gone, so each pickle carries its own signature.
+A hub gives keys only to those. One job may have other hosts too, and ``--resume`` reads the results of hosts that have
+gone or have been removed, so each pickle carries its own signature.
 """
 
 from __future__ import annotations
 
 import hmac
+from collections.abc import Iterable
 from typing import Final
 
 __all__: list[str] = []
 
-#: A process that runs calls in place finds the key here.
+#: A host's process finds its key here.
 KEY_VARIABLE: Final = "SWARM_RESULT_KEY"
 _SIGNATURE_BYTES: Final = 32
 
@@ -21,8 +22,9 @@ def sign_pickle(data: bytes, key: str) -> bytes:
     return data + hmac.digest(key.encode(), data, "sha256")
 
 
-def is_signed_pickle(data: bytes, key: str) -> bool:
-    if not key:
-        return False
-    expected = hmac.digest(key.encode(), memoryview(data)[:-_SIGNATURE_BYTES], "sha256")
-    return hmac.compare_digest(expected, data[-_SIGNATURE_BYTES:])
+def is_signed_pickle(data: bytes, keys: Iterable[str]) -> bool:
+    for key in filter(None, keys):
+        expected = hmac.digest(key.encode(), memoryview(data)[:-_SIGNATURE_BYTES], "sha256")
+        if hmac.compare_digest(expected, data[-_SIGNATURE_BYTES:]):
+            return True
+    return False

@@ -15,6 +15,7 @@ from swarm.dropin.hosts.places import add_srun_defaults
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import Options
 from swarm.formatting import shell
+from swarm.privacy.variables import list_changed
 
 __all__: list[str] = []
 
@@ -64,7 +65,9 @@ def open_hub(options: Options) -> Hub:
             installation = LAUNCH.installation or get_own_installation()
             command = [sys.executable, *sys.orig_argv[1:]]
             paths = {"read": options.read, "files": options.files, "script_directory": os.path.abspath(sys.path[0])}
-            HUBS[key] = Hub.start(options.places, command, installation, grants=options.grants, **paths)
+            HUBS[key] = Hub.start(
+                options.places, command, installation, grants=options.grants, changed=list_changed(), **paths
+            )
             HUBS[key].variables = dict(os.environ)
     return HUBS[key]
 

@@ -21,6 +21,7 @@ from typing import Any, Final, NoReturn
 import swarm
 from swarm._compat.importer import MovedLoader
 from swarm.content.layout import PREFIX_VARIABLE, read_layout
+from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
 from swarm.functions.reporter import CallWatcher, Reporter
@@ -42,6 +43,7 @@ _STANDARD_MODULES: Final = {
 
 _views: Final[list[View]] = []
 _in_place: Final[list[InPlace]] = []
+_result_keys: Final = [""]
 _watchers: Final = [CallWatcher()]
 
 
@@ -74,6 +76,11 @@ def get_in_place() -> InPlace | None:
     return _in_place[0] if _in_place else None
 
 
+def get_result_key() -> str:
+    """Return the key with which to sign pickled results. It is empty unless the caller trusts this host."""
+    return _result_keys[0]
+
+
 def get_watcher() -> CallWatcher:
     return _watchers[0]
 
@@ -103,6 +110,7 @@ def enter_bundle(directory: Path) -> None:
     """Make this process look like the program that has sent a bundle."""
     os.chdir(directory / CODE_DIRECTORY)
     sys.path.insert(0, str(directory / CODE_DIRECTORY))
+    _result_keys[0] = os.environ.pop(KEY_VARIABLE, "")
     layout = read_layout(directory)
     if layout is not None and IN_PLACE_VARIABLE in os.environ:
         _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))

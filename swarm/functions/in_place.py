@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.content.layout import Layout, find_root
-from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, Operation, decode_event
 from swarm.functions.unshared import read_mounts
@@ -34,14 +33,12 @@ class InPlace:
 
     Attributes:
         records: The file in which a witness records the calls' effects.
-        result_key: The key with which to sign pickled results. It is empty if the caller would not accept them.
     """
 
     def __init__(self, layout: Layout, code: Path) -> None:
         paths, records = json.loads(os.environ.pop(IN_PLACE_VARIABLE))
         self.layout: Final = layout
         self.records: Final = os.fsencode(records)
-        self.result_key: Final = os.environ.pop(KEY_VARIABLE, "")
         self._copies: Final = {
             os.path.join(root, name): str(code / name) for root, names in layout.code.items() for name in names
         }

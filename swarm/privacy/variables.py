@@ -6,6 +6,8 @@ or else keeps them out of sandboxes.
 
 from __future__ import annotations
 
+import functools
+import hashlib
 import json
 import os
 import re
@@ -22,9 +24,9 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.formatting.secrets import is_secret_variable
-from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting
+from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting, list_settings
 from swarm.privacy.pickles import SecretCheck
-from swarm.privacy.values import may_be_secret
+from swarm.privacy.values import has_suspect_name, may_be_secret
 
 __all__: list[str] = []
 
@@ -44,6 +46,15 @@ _SANDBOX_NAMES: Final = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | {"PYTHO
 _DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
 #: Python, Jupyter and libraries set these too, so a change need not be the program's.
 _RUNTIME_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
+#: An added host's sandbox has its own locales, shell, Python environment, directories and route to the network.
+_SYSTEM_PREFIXES: Final = ("LC_", "CONDA_", "VIRTUAL_ENV", "XDG_")
+_SYSTEM_NAMES: Final = frozenset({"BASH_ENV", "LANG", "LANGUAGE", "SHELL"})
+#: These differ between two terminals, so a run could not be resumed in another if its calls had them.
+_TERMINAL_PREFIXES: Final = ("GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_", "TMUX", "VSCODE_", "WEZTERM_", "WT_")
+_TERMINAL_NAMES: Final = frozenset(
+    {"COLORTERM", "GPG_TTY", "INVOCATION_ID", "JOURNAL_STREAM", "JPY_PARENT_PID", "LS_COLORS", "MOTD_SHOWN", "PS1"}
+    | {"STY", "SYSTEMD_EXEC_PID", "TERMCAP", "WINDOWID", "WSL_INTEROP"}
+)
 _NO_GPU: Final = ("", "-1")
 
 
@@ -60,6 +71,39 @@ def list_inheritable(environment: Mapping[str, str]) -> dict[str, str]:
         if not is_login_variable(name) and not is_secret_variable("" if is_function else name, value):
             variables[name] = value
     return variables
+
+
+def list_portable(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the inherited variables that an added host gets if it does not run calls in place."""
+    secrets = SecretCheck(())
+    settings = list_settings()
+    variables = {}
+    for name, value in list_inheritable(environment).items():
+        if _describes_machine(name) or not secrets.is_public(value):
+            continue
+        if may_be_secret(name, value) and (has_suspect_name(name) or _comes_from(settings, name, value)):
+            continue
+        variables[name] = value
+    return variables
+
+
+def _describes_machine(name: str) -> bool:
+    if name in _SYSTEM_NAMES or name.startswith(_SYSTEM_PREFIXES) or name.lower().endswith("_proxy"):
+        return True
+    return name in _TERMINAL_NAMES or name.startswith(_TERMINAL_PREFIXES) or _is_reserved(name)
+
+
+def list_changed() -> list[str]:
+    """Return the names of the variables that the program has set."""
+    inherited = _read_inherited()
+    return [name for name, value in os.environ.items() if value != inherited.get(name)]
+
+
+@functools.cache
+def digest_portable() -> dict[bytes, bytes]:
+    """Return the result of ``list_portable`` for a journal, which stores no values."""
+    variables = list_portable(_read_inherited())
+    return {os.fsencode(name): hashlib.sha256(os.fsencode(value)).digest() for name, value in variables.items()}
 
 
 def list_variables(named: Collection[str], environment: Mapping[str, str]) -> dict[str, str]:

@@ -222,7 +222,8 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
             for request in (
                 "GET /settings", "GET /v1/jobs", "POST /v1/tasks", "GET /v1/workers", "POST /login", "GET /v1/peer",
                 f"GET /v1/robots?origin=http://{address}", f"CONNECT {address}", f"GET http://{address}/x",
-                "GET /packages/numpy", f"GET /wheels/{'0' * 64}", "GET /archives/..%2Fhub", "PUT /packages/numpy",
+                "GET /packages/numpy", f"GET /wheels/{'0' * 64}", "GET /archives/..%2Fhub",
+                "POST /api/v0/cat", "POST /api/v0/block/get", "PUT /packages/numpy",
             ):
                 with socket.socket(socket.AF_UNIX) as connection:
                     connection.connect(f"{hub.directory}/workers")
@@ -238,7 +239,7 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
 
     done = run(caller, "main.py", files={"main.py": program}, launcher=[sys.executable])
 
-    assert done.stdout.splitlines() == ["1", "200", *["404"] * 11, "405", "no connection"], done.stderr
+    assert done.stdout.splitlines() == ["1", "200", *["404"] * 13, "405", "no connection"], done.stderr
 
 
 def test_without_a_working_place_calls_run_here_unless_that_is_forbidden(caller):

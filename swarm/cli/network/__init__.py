@@ -1,4 +1,4 @@
-"""The commands about the swarm as a whole: ``login``, ``logout``, ``status``, ``workers`` and ``doctor``.
+"""The commands about the whole swarm: ``hosts``, ``login``, ``logout``, ``status``, ``workers`` and ``doctor``.
 
 It imports no other command package.
 """

@@ -78,9 +78,14 @@ def pack_result(
 
 
 def unpack_result(
-    packed: Any, own_modules: Collection[str], *, may_pickle: bool, loads: Callable[[bytes], object], key: str = ""
+    packed: Any,
+    own_modules: Collection[str],
+    *,
+    may_pickle: bool,
+    loads: Callable[[bytes], object],
+    keys: Collection[str] = (),
 ) -> object:
-    """Rebuild a result on the caller. A pickle needs ``may_pickle``, or a signature with the key.
+    """Rebuild a result on the caller. A pickle needs ``may_pickle``, or a signature with one of the keys.
 
     Raises:
         MalformedInput: The result is invalid, or has a class that is not allowed or not imported.
@@ -90,9 +95,15 @@ def unpack_result(
     with translate_errors():
         if OBJECTS in packed:
             return _Unpacker(own_modules).unpack(packed[OBJECTS])
-        if not may_pickle and not is_signed_pickle(packed[PICKLE], key):
+        if not may_pickle and not is_signed_pickle(packed[PICKLE], keys):
             raise MalformedInput("the worker sent a pickled result, which this job does not accept")
         return loads(packed[PICKLE])
+
+
+def find_pickle(packed: Any) -> bytes | None:
+    if _is_envelope(packed) and type(data := packed.get(PICKLE)) is bytes:
+        return data
+    return None
 
 
 def _is_envelope(value: object) -> bool:

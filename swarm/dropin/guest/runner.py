@@ -23,7 +23,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.dropin_format import CHANGED, CLEARANCE_PREFIX, ERROR, UNCHANGED, check_format, pin
-from swarm.content.environment import Clearance
+from swarm.content.environment import MACHINE_VARIABLES, Clearance
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.dropin.encoding.errors import attach_copy, describe_error
@@ -43,7 +43,7 @@ from swarm.dropin.guest.local_recorder import LocalRecorder
 from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.shared_objects import is_returned, is_unchanged, runs_program_hooks
 from swarm.dropin.guest.witness import get_witness
-from swarm.functions.guest import get_in_place, get_view, get_watcher
+from swarm.functions.guest import get_in_place, get_result_key, get_view, get_watcher
 from swarm.functions.inputs import read_arguments
 from swarm.functions.wrappers import is_library
 from swarm.process.platform import open_write_counter
@@ -229,6 +229,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     updates: Sequence[Source] = (),
     witnessed: tuple[bytes, int, bool, str, int] | None = None,
     reports_randomness: bool = False,
+    may_sign: bool = True,
     **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
@@ -248,6 +249,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         updates: The changes to the shared files since their snapshot.
         witnessed: On the local swarm and in place, the arguments of ``get_witness``, and the task's job and number.
         reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
+        may_sign: A host that has a key may return signed pickles. Only the hosts of ``--on`` get this option.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     get_watcher().start()
@@ -259,7 +261,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     if _process.loader.number != state:
         _process.loader = _Loader(state)
     is_initializer = own_modules is None
-    pack = functools.partial(_pack, own_modules or (), may_pickle)
+    pack = functools.partial(_pack, own_modules or (), may_pickle, may_sign)
     with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
         group = _Group(parts, calls, limit_s, count_written)
         randomness = Randomness(is_wanted=reports_randomness)
@@ -290,9 +292,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     return [*group.results, *randomness.list_verdicts(), *verdict]
 
 
-def _pack(own_modules: Sequence[str], may_pickle: bool, value: object) -> object:
-    in_place = get_in_place()
-    key = "" if in_place is None else in_place.result_key
+def _pack(own_modules: Sequence[str], may_pickle: bool, may_sign: bool, value: object) -> object:
+    key = get_result_key() if may_sign else ""
     return pack_result(value, own_modules, may_pickle=may_pickle, dumps=dumps, key=key)
 
 
@@ -346,12 +347,11 @@ def begin(settings: Mapping[str, Any]) -> None:
 
 def change_variables_in_place(changes: Mapping[str, str | None]) -> None:
     """Apply ``VariableChanges.in_place``. Only the hosts of ``--on`` get this step, and they have this release."""
-    if get_in_place() is None:
-        return
+    is_in_place = get_in_place() is not None
     for name, value in changes.items():
-        if value is None:
+        if value is None and (is_in_place or name not in MACHINE_VARIABLES):  # an added host has inherited it too
             os.environ.pop(name, None)
-        else:
+        elif value is not None and is_in_place:
             os.environ[name] = value
     tempfile.tempdir = None  # it caches TMPDIR
 

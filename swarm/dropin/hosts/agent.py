@@ -96,6 +96,8 @@ class _Agent:
         if settings["python"] is not None:
             os.umask(settings["umask"])
             self._describe_program(settings)
+        else:
+            self._write_for_worker("variables.json", settings["variables"])
         if settings["sandbox"] is None:
             options.append("--sandbox=off")
         else:

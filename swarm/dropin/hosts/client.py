@@ -148,6 +148,10 @@ class Hub:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""
         self._request("allow_wheels", wheels=wheels)
 
+    def describe_worker(self) -> list[int | str]:
+        """Return the cores and the mode of the largest worker that has joined."""
+        return list(self._request("describe_worker"))
+
     def is_added(self, worker: str) -> bool:
         """Return whether the worker with an address has connected from an added host during this run."""
         return bool(self._request("is_added", worker=worker))

@@ -25,7 +25,7 @@ from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts, Shell
 from swarm.dropin.hosts.trust import AddedHost
 from swarm.formatting.counts import number_of
-from swarm.privacy.variables import list_inheritable
+from swarm.privacy.variables import list_inheritable, list_portable
 
 __all__: list[str] = []
 
@@ -97,6 +97,7 @@ class Services:
     """What a hub's connections share.
 
     Attributes:
+        inherited: The variables with which the program has started. Its own changes travel with its tasks.
         journal: The path of the program's journal, once it is known.
         interrupted: The IDs of the tasks that have lost a host on which they ran in place.
     """
@@ -107,6 +108,7 @@ class Services:
     messages: Messages
     prompts: Prompts
     grants: Sequence[str]
+    inherited: dict[str, str]
     journal: str | None = None
     interrupted: set[str] = attrs.field(factory=set)
 
@@ -117,7 +119,7 @@ class Connection:
     Attributes:
         added: The record of its host, if the user has added that.
         is_in_place: Whether its host shares the program's files. It is None until that is known.
-        label: The label of its latest worker.
+        label: The label of its latest worker. ``cores`` and ``mode`` describe that too.
     """
 
     def __init__(self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None) -> None:
@@ -127,6 +129,8 @@ class Connection:
             destination=command.destination, is_batch_job=command.is_batch_job, is_step=command.is_step
         )
         self.label = ""
+        self.cores = 0
+        self.mode = ""
         self._command: Final = command
         self.is_in_place: bool | None = None
         self._title: Final = title
@@ -246,12 +250,9 @@ class Connection:
             options.append(f"--label={self._services.root.added_label}")
         if plan.sandbox is not None:
             options += [f"--grant={grant}" for grant in self._services.grants]
-        variables = list_inheritable(os.environ) if plan.python else {}  # sh cannot export bash's functions
-        if plan.may_pickle:
-            variables[KEY_VARIABLE] = self._services.root.result_key
         link.send_message(
             options=options,
-            variables=variables,
+            variables=self._list_variables(plan),
             python=plan.python,
             sandbox=plan.sandbox,
             paths=list(self._services.supplies.paths) if plan.python else [],
@@ -267,6 +268,19 @@ class Connection:
             admitting.cancel()
             self._services.peers.members.pop(label, None)
 
+    def _list_variables(self, plan: Plan) -> dict[str, str]:
+        """Return the variables of this host's calls. No task has them, so other hosts cannot get them."""
+        variables = {}
+        if plan.python is not None:
+            variables = list_inheritable(os.environ)  # sh cannot export bash's functions
+        elif self.added is not None:
+            variables = list_portable(self._services.inherited)
+        if self.added is not None:
+            variables[KEY_VARIABLE] = self.added.derive_key(self._services.root.result_key)
+        elif plan.may_pickle:
+            variables[KEY_VARIABLE] = self._services.root.result_key
+        return variables
+
     async def _admit(self, shell: Shell, link: Link, plan: Plan, label: str) -> None:
         link.send_message(link=await self._services.root.invite())
         if plan.peer_archive is not None:
@@ -274,6 +288,8 @@ class Connection:
         while not (processes := self._services.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
         shell.errors.clear()  # the worker's banner would pass for the reason of its end
+        self.cores = processes
+        self.mode = plan.mode
         self.slot.note_joined(now=time.monotonic())
         mode = " in place" if plan.python is not None else ""
         self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")

@@ -46,6 +46,7 @@ class Hub:
             messages=self.messages,
             prompts=prompts,
             grants=program.grants,
+            inherited={name: value for name, value in os.environ.items() if name not in program.changed},
         )
         self._connections: Final[dict[Slot, Connection]] = {}
         for place in program.places:
@@ -122,6 +123,8 @@ class Hub:
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
+        if name == "describe_worker":
+            return max((one.cores, one.mode) for one in self._connections.values())
         if name == "is_added":
             return arguments["worker"] in self._services.root.added_workers
         if name == "was_interrupted":

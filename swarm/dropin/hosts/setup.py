@@ -23,7 +23,7 @@ __all__: list[str] = []
 
 _AGENT: Final = "from swarm.dropin.hosts.agent import main; main()"
 _DESCRIBE_SYSTEM: Final = "uname -sm; getconf GNU_LIBC_VERSION 2>/dev/null || ldd --version 2>&1 | head -n 1"
-_HOME_CACHE: Final = '"${XDG_CACHE_HOME:-$HOME/.cache}/task-swarm/hosts"'
+HOME_CACHE: Final = '"${XDG_CACHE_HOME:-$HOME/.cache}/task-swarm/hosts"'
 _LOCAL_CACHES: Final = tuple(f'"{disk}/task-swarm-hosts-$(id -u)"' for disk in ("/var/tmp", "${TMPDIR:-/tmp}"))  # noqa: S108
 #: A home that had no room for the worker is not filled again by every run.
 _HAS_LOCAL_CACHE: Final = f'[ -z "$XDG_CACHE_HOME" ] && [ -O {_LOCAL_CACHES[0]} ]'
@@ -69,6 +69,12 @@ class Plan(NamedTuple):
     sandbox_problem: str = ""
     peer_archive: Archive | None = None
     may_pickle: bool = False
+
+    @property
+    def mode(self) -> str:
+        if self.python is not None:
+            return "in place"
+        return "no sandbox" if self.sandbox is None else "sandbox"
 
 
 class Supplies:
@@ -197,19 +203,19 @@ class Setup:
     async def _install(self, wanted: Sequence[Archive], *, is_quiet: bool = False) -> None:
         """Put some archives in the first cache that can take them."""
         status, _ = await self._shell.run(f"{_COUNT_FILES}\n{_HAS_LOCAL_CACHE}")
-        caches = [_HOME_CACHE, *_LOCAL_CACHES] if status else [*_LOCAL_CACHES, _HOME_CACHE]
+        caches = [HOME_CACHE, *_LOCAL_CACHES] if status else [*_LOCAL_CACHES, HOME_CACHE]
         errors = {}
         for cache in caches:
             status, errors[cache] = await self._fill_cache(cache, wanted, is_quiet=is_quiet)
             if status == 0:
                 return
-        cause = errors[_HOME_CACHE].partition("\n")[0].rpartition(": ")[2]
+        cause = errors[HOME_CACHE].partition("\n")[0].rpartition(": ")[2]
         hint = "free some space there, or choose another disk: --on 'ssh HOST env XDG_CACHE_HOME=DIRECTORY'"
         raise HostError(f"cannot write to its cache or a temporary directory: {cause}", hint=hint)
 
     async def _fill_cache(self, cache: str, wanted: Sequence[Archive], *, is_quiet: bool) -> tuple[int, str]:
         """Return the status and the output of the step that has failed, if any."""
-        check = ":" if cache == _HOME_CACHE else _CHECK_OWNER
+        check = ":" if cache == HOME_CACHE else _CHECK_OWNER
         status, output = await self._shell.run(_OPEN_CACHE.format(cache=cache, check=check))
         if status:
             return status, output

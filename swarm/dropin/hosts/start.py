@@ -11,6 +11,7 @@ import shutil
 import signal
 import sys
 import threading
+from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import Final, NamedTuple
 
@@ -43,6 +44,7 @@ class Program(NamedTuple):
         script_directory: The directory from which it imports its own modules.
         grants: The values of ``--grant``. ``read`` and ``files`` have those of the two other options.
         ended: It is set when the program has ended.
+        changed: The variables that the program had set before it started the hub.
     """
 
     places: list[Place]
@@ -55,6 +57,7 @@ class Program(NamedTuple):
     read: list[str]
     files: list[str]
     ended: Future[None]
+    changed: Sequence[str] = ()
 
 
 def run_hub() -> None:

@@ -19,6 +19,7 @@ from swarm.dropin import reasons
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.guest.runner import change_variables_in_place
+from swarm.dropin.hosts.trust import read_added_hosts
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.state import Layer, State
@@ -26,9 +27,12 @@ from swarm.dropin.placement import open_hub
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.receiving.routes import PickledRoute
+from swarm.dropin.resuming.records import Inherited
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.jobs.runner import Run
+from swarm.privacy.known import INITIAL_VARIABLES
+from swarm.privacy.variables import digest_portable
 from swarm.process.retention import get_root_allowance
 from swarm.wire.workers import KindSupport
 
@@ -57,6 +61,7 @@ class OwnHosts(OtherMachines):
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         super().__init__(pool, environment)
         self._falls_back: Final = pool.placement.falls_back
+        self._runs: Final = pool.recorder.runs
         witness = pool.recorder.witness
         self._journal: Final = None if witness is None else os.fsdecode(witness[0])
         # The hub needs the calls' records even without a journal.
@@ -68,13 +73,21 @@ class OwnHosts(OtherMachines):
     def connect(self, resources: contextlib.ExitStack) -> Client:
         resources.callback(self._hub.close_pool, self._id)
         self._environment = self._hub.log_in(self._journal, self._id)
-        self.result_key = self._hub.result_key
+        root_key = self._hub.result_key
+        self.result_keys = (root_key, *(host.derive_key(root_key) for host in read_added_hosts().values()))
+        with contextlib.suppress(ConfigurationError):  # earlier results can be read even if every place has failed
+            if self._hub.check().has_added:
+                self._runs.journal.add(Inherited(digest_portable()))
         self._check_room()
         return super().connect(resources)
 
     def pickle_variables(self) -> bytes:
-        """Return the step that completes the environment of calls that run in place."""
-        return pickle_alone(change_variables_in_place, (self._changes.in_place,))
+        """Return the step that completes the environment of calls on hosts that have inherited the program's."""
+        inherited = self._exported or INITIAL_VARIABLES
+        names = sorted(self.variables.withheld & inherited.keys())
+        # If a new value is withheld, calls must not use the old one instead.
+        outdated = {name: None for name in names if inherited[name] != self.variables.values[name]}
+        return pickle_alone(change_variables_in_place, (self._changes.in_place | outdated,))
 
     def wait_for_processes(self, run: Run) -> int:
         self._wait_for_workers(run)

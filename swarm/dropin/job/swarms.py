@@ -89,7 +89,7 @@ class OtherMachines(SharedSwarm):
     Attributes:
         is_fork: The processes already have the program's globals, and have run its initializer.
         may_pickle: Results are unpickled.
-        result_key: Those that are signed with this key are unpickled in any case.
+        result_keys: Those that are signed with one of these are unpickled in any case.
         witness: The arguments of ``get_witness``, if the processes must record what their calls do.
         size: The number of calls that can run at once, or 0 until that is known.
         round_trip_s: The time of the quickest request to the root.
@@ -107,7 +107,7 @@ class OtherMachines(SharedSwarm):
     __module__ = _RELEASED_MODULE
     is_fork = False
     is_in_place = False
-    result_key = ""
+    result_keys: tuple[str, ...] = ()
     witness: tuple[bytes, int, bool] | None = None
     size = 0
     round_trip_s = math.inf
@@ -334,7 +334,7 @@ class OtherMachines(SharedSwarm):
             relay=OutputRelay(self._client, ""),
             own_modules=context.globals.state.own_modules,
             may_pickle=self.may_pickle,
-            result_key=self.result_key,
+            result_keys=self.result_keys,
             variables=self.variables,
         )
 
@@ -379,7 +379,7 @@ class OtherMachines(SharedSwarm):
             relay=self._relay,
             own_modules=state.own_modules,
             may_pickle=self.may_pickle,
-            result_key=self.result_key,
+            result_keys=self.result_keys,
             variables=self.variables,
             gaps=self.gaps,
         )

@@ -17,9 +17,10 @@ from swarm.content.dropin_format import ERROR, split_verdict
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.layout import Layout
+from swarm.content.signed_pickles import is_signed_pickle
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
-from swarm.dropin.encoding.results import unpack_result
+from swarm.dropin.encoding.results import find_pickle, unpack_result
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.parts import holds_state
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
@@ -51,7 +52,7 @@ class PickledRoute(Route):
     __slots__ = ()
     own_modules: Collection[str] = ()
     may_pickle = True
-    result_key = ""
+    result_keys: tuple[str, ...] = ()
     gaps: Gaps | None = None
 
     def find_missed_variable(self, _result: Result, /) -> str | None:
@@ -76,7 +77,7 @@ class PickledRoute(Route):
 
     def _unpack(self, packed: object) -> object:
         return unpack_result(
-            packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads, key=self.result_key
+            packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads, keys=self.result_keys
         )
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> Any:
@@ -98,7 +99,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     layout: Layout = attrs.field(eq=False)
     own_modules: Collection[str]
     may_pickle: bool
-    result_key: str = attrs.field(default="", repr=False)
+    result_keys: tuple[str, ...] = attrs.field(default=(), repr=False)
     variables: Variables
     gaps: Gaps | None = None
 
@@ -175,7 +176,7 @@ class Outcomes:
         outcome = None
         if gaps is not None and not (author.is_reused and author.history.has_applied(author.call)):
             # A pickle may name one of the call's files, so it is loaded only after those.
-            if not (self._route.may_pickle and self.has_value(index)):
+            if not self._may_need_files(index):
                 outcome = self.peek(index)
             self._check(gaps, index, outcome, author.call)
         POOLS.applied[self._route.name] += 1
@@ -257,6 +258,18 @@ class Outcomes:
 
     def has_value(self, index: int) -> bool:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None
+
+    def is_untrusted(self, index: int) -> bool:
+        """Return whether a call's value is a pickle that must not be loaded."""
+        data = find_pickle(self._entries[index])
+        if data is None or self._route.may_pickle:
+            return False
+        return not is_signed_pickle(data, self._route.result_keys)
+
+    def _may_need_files(self, index: int) -> bool:
+        if not self.has_value(index) or find_pickle(self._entries[index]) is None:
+            return False
+        return self._route.may_pickle or (bool(self.list_files(index)) and not self.is_untrusted(index))
 
     def list_doubtful(self, *, has_new_packages: bool) -> Iterator[int]:
         """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""

@@ -121,6 +121,12 @@ class Started(_Record, frozen=True):
     checks_chunks: bool = False
 
 
+class Inherited(_Record, frozen=True):
+    """The digests of the variables that a run's added hosts have inherited, by their names."""
+
+    variables: dict[bytes, bytes]
+
+
 class Defined(_Record, frozen=True):
     """The digest of everything that a function's calls depend on, by its description."""
 
@@ -235,6 +241,7 @@ Record = (
     | Discarded
     | Settings
     | Prepares
+    | Inherited
     | Digested
 )
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)

@@ -25,6 +25,7 @@ from swarm.dropin.resuming.records import (
     Defined,
     Delivered,
     Discarded,
+    Inherited,
     Prepares,
     Record,
     Sent,
@@ -37,6 +38,7 @@ from swarm.dropin.resuming.records import (
 from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
+from swarm.privacy.variables import digest_portable
 
 __all__: list[str] = []
 
@@ -76,6 +78,7 @@ class Runs:
         delivered: The earlier tasks whose results the program has seen.
         uses: The shared files on which their calls depend, if their workers have reported that.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
+        changed_variables: For each earlier run whose added hosts had other variables, the name of one.
         unchecked: The earlier runs that have not compared the objects which a chunk shares.
         settings: Those of all runs, by their digest.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
@@ -93,6 +96,7 @@ class Runs:
             one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
         }
         self.changed_packages: Final[list[str | None]] = []
+        self.changed_variables: Final = _find_changed_variables(self.journal.records)
         self.unchecked: Final = _list_unchecked(self.journal.records)
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
         self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
@@ -186,6 +190,17 @@ class Runs:
 def _list_unchecked(records: Sequence[Record]) -> set[int]:
     starts = (record for record in records if isinstance(record, Started))
     return {run for run, start in enumerate(starts) if not start.checks_chunks}
+
+
+def _find_changed_variables(records: Sequence[Record]) -> dict[int, str]:
+    changed = {}
+    run = -1
+    for record in records:
+        if isinstance(record, Started):
+            run += 1
+        elif isinstance(record, Inherited) and (differences := record.variables.items() ^ digest_portable().items()):
+            changed[run] = os.fsdecode(min(differences)[0])
+    return changed
 
 
 def _is_delivery(record: Record) -> TypeGuard[Delivered | Witnessed]:

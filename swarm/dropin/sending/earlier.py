@@ -115,8 +115,8 @@ class EarlierResults:
             if attempt.task in runs.delivered and (outcomes is None or attempt.offset < outcomes.count):
                 return "they failed" if attempt.task in _tasks else "the root no longer has their results"
             return None
-        if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
-            return f"{name} has changed"
+        if objection := self._find_objection(attempt, outcomes):
+            return objection
         if (self._is_local or outcomes.environment.is_in_place) and not runs.local_tasks.is_complete(attempt.task):
             return runs.local_tasks.explain_gap(attempt.task)
         if attempt.task not in runs.delivered:
@@ -124,6 +124,16 @@ class EarlierResults:
             self._recorder.record_delivered(attempt.task, attempt.position, outcomes.environment)
         verdicts[attempt.task] = outcomes.count, outcomes.is_unchanged
         return self._lane.build_reader(call, outcomes, attempt.offset, is_reused=True)
+
+    def _find_objection(self, attempt: Attempt, outcomes: Outcomes) -> str | None:
+        if outcomes.is_untrusted(attempt.offset):
+            return "their host is no longer trusted"
+        if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
+            return f"{name} has changed"
+        variable = self._recorder.runs.changed_variables.get(attempt.run)
+        if variable is not None and not outcomes.environment.is_in_place:  # calls in place record those that they read
+            return f"the variable {variable} has changed"
+        return None
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:
         if task in _running:

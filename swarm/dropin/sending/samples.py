@@ -124,6 +124,8 @@ class Sample:
         self._compare(is_random=has_generator or outcomes.peek(2)[1] is not False)
 
     def _start(self, calls: list[Call], route: SentPickledRoute, **options: object) -> Callable[[], Outcomes]:
+        if route.result_keys:
+            options["may_sign"] = False
         shipment = self._sender.isolate(attrs.evolve(self._shipment, route=route))
         return self._sender.lane.run_sample(calls, shipment, options)
 

@@ -38,7 +38,7 @@ from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
-from swarm.worker.code.in_place import InPlaceProcess, forbid_repetition, read_program
+from swarm.worker.code.in_place import InPlaceProcess, forbid_repetition, read_inherited, read_program
 from swarm.worker.code.installed import InstalledPackages, Unpacked
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
@@ -84,6 +84,7 @@ class CodeExecutor(FunctionExecutor):
     ) -> None:
         super().__init__(UNKNOWN_VERSION, children)
         self._program: Final = None if agent is None else read_program(agent)
+        self._inherited: Final = read_inherited(agent)
         versions = list_versions(variables) if agent is None else [OWN_PYTHON]
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
         if self._program is not None:
@@ -298,6 +299,7 @@ class CodeExecutor(FunctionExecutor):
             return InPlaceProcess(self._program, layout, directory, variables, capture)
         if environment is None:
             raise TaskFailed(Reason.SETUP_FAILED, "calls cannot run in place in a directory that workers reserve")
+        variables = {**self._inherited, **variables}
         layers = None
         if layout is not None and LAYOUT_LABEL in self.family.labels:
             layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)

@@ -48,6 +48,13 @@ def read_program(agent: Path) -> Program | None:
     return msgspec.convert(json.loads(path.read_bytes()), Program)  # msgspec refuses text that is not UTF-8
 
 
+def read_inherited(agent: Path | None) -> dict[str, str]:
+    """Return the program's variables for calls that do not run in place. Only an added host has any."""
+    if agent is None or not (agent / "variables.json").exists():
+        return {}
+    return dict(json.loads((agent / "variables.json").read_bytes()))
+
+
 def forbid_repetition(failure: TaskFailed) -> None:
     """Keep the root and the caller from repeating calls that have started, because their effects remain."""
     if failure.reason not in (Reason.CRASHED, Reason.EXECUTOR_ERROR, Reason.RUN_TOO_LONG):

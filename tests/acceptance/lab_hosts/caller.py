@@ -44,6 +44,23 @@ class Caller:
         done = subprocess.run([sys.executable, *arguments], cwd=self.directory, capture_output=True, check=True)
         return done.stdout.decode().strip(), self.take_files()
 
+    def manage_hosts(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run ``swarm hosts``."""
+        return subprocess.run(
+            [*command("swarm"), "hosts", *arguments],
+            cwd=self.directory,
+            env=os.environ | self.variables,
+            input="",
+            capture_output=True,
+            text=True,
+            timeout=INSTALLATION_S,
+            check=False,
+        )
+
+    def add_host(self, place: str) -> None:
+        done = self.manage_hosts("add", "--yes", place)
+        assert done.returncode == 0, done.stderr
+
     def take_files(self) -> dict[str, bytes]:
         files = {path.name: path.read_bytes() for path in self.directory.glob("out/*")}
         shutil.rmtree(self.directory / "out", ignore_errors=True)

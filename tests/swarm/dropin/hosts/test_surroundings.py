@@ -53,7 +53,7 @@ def test_changes_that_hosts_have_inherited_are_undone_and_secrets_stay():
 
 def test_a_pickle_is_loaded_only_with_its_commands_key(tmp_path):
     def load(packed, key):
-        return unpack_result(packed, (), may_pickle=False, loads=pickle.loads, key=key)
+        return unpack_result(packed, (), may_pickle=False, loads=pickle.loads, keys=[key])
 
     key = derive_result_key(tmp_path / "root", "a.py")
     signed = pack_result(random.Random(1), (), may_pickle=False, dumps=pickle.dumps, key=key)
