@@ -93,10 +93,12 @@ class Wrapper:
 
 
 class Announcer(Wrapper):
-    """A function that passes its arguments to a callback before it runs."""
+    """A function that passes its arguments to a callback before it runs. See ``Wrapper`` for ``on_result``."""
 
-    def __init__(self, function: Any, on_call: Callable[..., None]) -> None:
-        super().__init__(function, on_call)
+    def __init__(
+        self, function: Any, on_call: Callable[..., None], on_result: Callable[..., None] | None = None
+    ) -> None:
+        super().__init__(function, on_call, on_result)
         self._on_call = on_call
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
@@ -105,10 +107,13 @@ class Announcer(Wrapper):
         except _UNUSUAL:
             pass
         try:
-            return self.function(*args, **kwargs)
+            result = self.function(*args, **kwargs)
         except BaseException as exc:
             hide_frame(exc)
             raise
+        if self._on_result is not None:
+            _notify(self._on_result, result, *args, **kwargs)
+        return result
 
 
 class MethodWrapper(Wrapper):

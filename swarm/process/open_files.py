@@ -11,14 +11,14 @@ import stat
 import sys
 from typing import Final, NamedTuple
 
-from swarm.process.platform import find_descriptor_path, is_tcp_socket, list_shared_mappings
+from swarm.process.platform import find_descriptor_path, list_shared_mappings
 
 __all__: list[str] = []
 
 # A recorder replaces the functions in modules' namespaces with slower wrappers, but not those in a tuple.
 _ORIGINALS: Final = (os.listdir, os.stat)
 _LAST_STANDARD: Final = 2
-_BUFFERED: Final = frozenset({io.BufferedRandom, io.BufferedWriter, io.TextIOWrapper})
+BUFFERED_FILES: Final = frozenset({io.BufferedRandom, io.BufferedWriter, io.TextIOWrapper})
 
 
 class OpenFile(NamedTuple):
@@ -51,17 +51,6 @@ def list_writable_files() -> set[OpenFile]:
     return files
 
 
-def has_open_sink() -> bool:
-    """Return whether this process can write to the network or to ``/dev/null``, other than as its standard error."""
-    list_directory, _ = _ORIGINALS
-    for descriptor in set(map(int, list_directory("/dev/fd"))) - {0, _LAST_STANDARD}:
-        with contextlib.suppress(OSError):  # the listing's own descriptor is closed by now
-            is_writable = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
-            if is_writable and (is_tcp_socket(descriptor) or find_descriptor_path(descriptor) == os.devnull):
-                return True
-    return False
-
-
 def has_unnamed_shared_memory() -> bool:
     """Return whether this process can write to shared data that no file holds, as with ``mmap.mmap(-1, size)``."""
     for path in list_shared_mappings():
@@ -77,7 +66,7 @@ def find_buffers(descriptor: int | None) -> list[io.IOBase]:
     """Return the file objects that buffer writes to a descriptor. This examines all objects, so it is slow."""
     buffers = []
     for value in gc.get_objects():
-        if type(value) in _BUFFERED:
+        if type(value) in BUFFERED_FILES:
             with contextlib.suppress(AttributeError, OSError, ValueError):  # it is closed, or has no descriptor
                 if value.fileno() == descriptor:
                     buffers.append(value)

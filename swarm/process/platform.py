@@ -419,13 +419,18 @@ def open_write_counter() -> Iterator[Callable[[], int | None]]:
         os.close(descriptor)
 
 
-def count_written_bytes(*, only_main_thread: bool = False) -> float:
-    """Count what this process and its finished children have written, or only its main thread.
+def count_written_bytes(*, only_this_thread: bool = False) -> float:
+    """Count what this process and its finished children have written, or only the current thread.
 
     If the system does not tell, the result is NaN, which equals no other count.
     """
     try:
-        data = os.pread(_open_counters(os.getpid(), only_main_thread), 64, 0)
+        if only_this_thread and threading.current_thread() is not threading.main_thread():
+            descriptor = _open_for_reading("/proc/thread-self/io")
+            data = os.read(descriptor, 64)
+            os.close(descriptor)
+        else:
+            data = os.pread(_open_counters(os.getpid(), only_this_thread), 64, 0)
     except (FileNotFoundError, PermissionError):
         return math.nan
     except OSError:
@@ -449,13 +454,6 @@ def count_stored_bytes() -> float:
 def _open_counters(pid: int, only_main_thread: bool) -> int:
     """Return a descriptor that stays open, because opening it takes much longer than reading it."""
     return _open_for_reading(f"/proc/self/task/{pid}/io" if only_main_thread else "/proc/self/io")
-
-
-def is_tcp_socket(descriptor: int) -> bool:
-    """Return whether a descriptor is known to be one. Wrapping it in a ``socket`` could make it non-blocking."""
-    with contextlib.suppress(AttributeError, OSError):
-        return os.getxattr(descriptor, "system.sockprotoname").startswith(b"TCP")
-    return False
 
 
 def is_forked() -> bool:

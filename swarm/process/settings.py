@@ -54,6 +54,7 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_KUBO",
         "SWARM_ON",
         "SWARM_PROFILE",
+        "SWARM_REUSE_UNVERIFIED",
         "SWARM_SEAWEEDFS",
         "SWARM_URL",
         "SWARM_VENV",

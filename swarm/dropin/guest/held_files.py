@@ -54,12 +54,12 @@ class HeldFiles:
             elif self._is_database(file) and version.changed_ns >= self._started_ns:
                 self._recorder.add_output(file.path, is_appended=False)
 
-    def end_task(self, written: dict[bytes, Identity], *, has_other_writes: bool) -> str | None:
+    def end_task(self, written: dict[bytes, Identity], *, has_surplus: bool) -> str | None:
         """Add the files to a task's outputs, and return the reason why it cannot be reused, if there is one.
 
         Args:
             written: The outputs.
-            has_other_writes: The process has written more than those, and than it has printed.
+            has_surplus: Some of its writes have no known destination.
         """
         before = self._versions
         stamp = stamp_open_files()
@@ -68,7 +68,8 @@ class HeldFiles:
             self._stamp = stamp
         self.tails = {}
         for file, version in (before | self._versions).items():
-            if file in self.inherited and not (has_other_writes and version != before.get(file)):
+            may_be_written = has_surplus or version.inode in self._recorder.writes.by_inode
+            if file in self.inherited and not (may_be_written and version != before.get(file)):
                 continue
             name = os.fsencode(file.path)
             if file.is_appended:

@@ -10,14 +10,13 @@ import contextlib
 import functools
 import glob
 import importlib.util
+import itertools
 import math
 import os
 import posix  # the functions of os are wrapped
-import socket
 import stat
+import tempfile
 from collections.abc import Callable, Iterable, Sequence
-from multiprocessing.connection import Connection
-from multiprocessing.synchronize import SemLock
 from threading import get_ident
 from time import thread_time
 from types import FrameType
@@ -30,6 +29,7 @@ from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
 from swarm.dropin.guest.printing import Printing
+from swarm.dropin.guest.write_counter import WriteCounter
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
@@ -43,7 +43,8 @@ from swarm.dropin.resuming.records import (
 )
 from swarm.functions.file_events import READING, Operation
 from swarm.functions.file_recorder import PATH, Commands, FileRecorder
-from swarm.functions.wrappers import find_caller, get_package, is_library, iter_frames, watch_method
+from swarm.functions.wrappers import Announcer, find_caller, get_package, is_library, iter_frames, watch_method
+from swarm.process.platform import find_descriptor_path
 
 __all__: list[str] = []
 
@@ -55,6 +56,8 @@ _TEMPORARY: Final = "/tmp"  # noqa: S108 -- it is only compared
 _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: After these, a file must be as the calls have left it, so the same call's reads add nothing.
 _OVERWRITING: Final = frozenset({Operation.MOVE, Operation.REPLACE, Operation.TRUNCATE, Operation.WRITE})
+#: These functions discard the file in their last argument.
+_REMOVING: Final = ("os.remove", "os.rename", "os.replace", "os.unlink")
 
 
 class LocalRecorder(FileRecorder):
@@ -70,8 +73,9 @@ class LocalRecorder(FileRecorder):
         databases: The files to which calls have connected with ``sqlite3``.
         directories: Those that the task has named, and those of its missing paths, which may be prefixes.
         printing: Their output.
-        initial_sizes: The files to which the task may append, and its new bytecode, each with its size before that.
-        has_unmeasured_writes: The task has used something that writes an unknown amount, such as a socket.
+        writes: The count of their writes.
+        initial_sizes: The files to which the task may append, each with its size before that.
+        has_commands: The task has run one.
     """
 
     def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
@@ -80,7 +84,12 @@ class LocalRecorder(FileRecorder):
         self.databases: Final[set[str]] = set()
         self.directories: Final[set[str]] = set()
         self.initial_sizes: Final[dict[bytes, int]] = {}
-        self.has_unmeasured_writes = False
+        self.has_commands = False
+        self.writes: Final = WriteCounter(budget)
+        #: The files that the task has changed, but that are not its outputs, such as bytecode.
+        self._changed: Final[set[bytes]] = set()
+        #: The files whose writes are counted as they happen, because their sizes say nothing about those.
+        self._measured: Final[set[str]] = set()
         self.printing: Final = Printing(budget)
         self.observations: Final = Observations(budget, started_ns, save)
         self._budget: Final = budget
@@ -119,14 +128,25 @@ class LocalRecorder(FileRecorder):
         restore = functools.partial(setattr, variables, "__getitem__", variables.__getitem__)
         self._budget.on_spent.extend((hooks.remove, restore))
         watch_method(variables, "__getitem__", self._on_variable)
-        # TLS uses write(), and so does the creation of a semaphore.
-        for owner, name in ((socket.socket, "__init__"), (Connection, "_send"), (SemLock, "__init__")):
-            watch_method(owner, name, self._note_unmeasured)
+        self.writes.install()
+        self.printing.install()
+        # pickle looks the function up in posix.
+        os.write = posix.write = Announcer(os.write, self.printing.note_direct_write, self.writes.add_write)
+        closer = vars(tempfile)["_TemporaryFileCloser"]  # it holds the original os.unlink
+        watch_method(closer, "cleanup" if hasattr(closer, "cleanup") else "close", self._on_temporary_close)
+
+    def wrap(self, name: str, function: Any) -> Any:
+        if name == "io.open":
+            return Announcer(function, functools.partial(self._on_audited, name), self.writes.watch_file)
+        if name == "_sqlite3.connect":
+            function = self.writes.watch_sqlite(function)
+        return super().wrap(name, function)
 
     def start_task(self, task: TaskKey) -> None:
         self._task = task
         self.directories.clear()
-        self.has_unmeasured_writes = False
+        self._changed.clear()
+        self.has_commands = False
         self._forget_events()
 
     def end_task(self) -> dict[bytes, Identity]:
@@ -136,6 +156,15 @@ class LocalRecorder(FileRecorder):
         self._written = {}
         self.observations.digest_inputs()
         return {path: identify(path, math.inf) for path in list(written)}
+
+    def count_surplus(self, written: Iterable[bytes]) -> float:
+        """Return how much more the task has written than its known outputs explain. Call this once."""
+        unknown_bytes = self.writes.count_unknown() - self.printing.written_bytes
+        if not unknown_bytes:
+            return 0
+        for path in self._changed.union(written):
+            self._count_version(path)
+        return unknown_bytes - self.writes.compiled_bytes
 
     def list_directories(self, written: Iterable[bytes]) -> set[str]:
         """Return the directories in which the task may have further outputs."""
@@ -191,8 +220,10 @@ class LocalRecorder(FileRecorder):
             flags = args[2]
             if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
                 flags = os.O_WRONLY | os.O_APPEND
-            elif flags & os.O_ACCMODE != os.O_RDONLY:
-                self._note_writable(os.fsdecode(args[0]))
+            elif flags & os.O_TRUNC:
+                self._observe(self._note_removal, args[0])
+            elif flags & os.O_EXCL and b".pyc." in (name := os.fsencode(args[0])):  # an import removes the last suffix
+                self._changed.add(name.rpartition(b".")[0])
             args = (os.fspath(args[0]), None, flags)
             if args in self._noted:
                 self._budget.spend(EVENT_S)
@@ -202,14 +233,34 @@ class LocalRecorder(FileRecorder):
     def give_up(self) -> None:
         self._budget.exhaust()
 
-    def _note_writable(self, file: str) -> None:
-        if ".pyc." in file:  # an import writes it once, and then removes the last suffix
-            self.initial_sizes[os.fsencode(file.rpartition(".")[0])] = 0
-        else:  # it may be rewritten or deleted
-            self._note_unmeasured()
+    def _on_audited(self, name: str, /, *args: Any, **options: Any) -> None:
+        if args and name in _REMOVING:
+            self._observe(self._note_removal, args[-1], options.get("dir_fd"))
+        elif name == "os.open" and options.get("dir_fd") is not None and args[1] & os.O_ACCMODE:
+            args = (_locate(args[0], options.pop("dir_fd")), *args[1:])
+        super()._on_audited(name, *args, **options)
 
-    def _note_unmeasured(self, *_args: object, **_options: object) -> None:
-        self.has_unmeasured_writes = True
+    def _on_temporary_close(self, closer: Any) -> None:
+        if closer.delete:
+            self._observe(self._note_removal, closer.name)
+
+    def _on_conversion(self, filename: Any) -> None:
+        super()._on_conversion(filename)
+        for frame in itertools.takewhile(lambda frame: get_package(frame) == "h5py", iter_frames()):
+            if frame.f_locals.get("mode", "r") != "r":
+                self._measured.add(self._resolve(_locate(filename)))
+                self.writes.watch_hdf5()
+
+    def _note_removal(self, file: Any, directory: int | None = None) -> None:
+        """Count a file that is about to lose its content, if the task has written that."""
+        path = _locate(file, directory)
+        is_changed = path in self._named and self._named[path] != identify(os.fsencode(path), math.inf)
+        if is_changed or self._has_written(path) or find_root(path, self._temporary):
+            self._count_version(os.fsencode(self._resolve(path)))
+
+    def _count_version(self, path: bytes) -> None:
+        if path not in self.initial_sizes and os.fsdecode(path) not in self._measured:
+            self.writes.add_version(identify(path, math.inf))
 
     def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
         if self._index is None or (thread := get_ident()) in self._busy:
@@ -234,10 +285,9 @@ class LocalRecorder(FileRecorder):
             self._noted.add(key)
 
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
-        self._note_unmeasured()
+        self.has_commands = True
         if options.get("cwd"):
             self.directories.add(os.path.abspath(os.fsdecode(options["cwd"])))
-        self.printing.note_command(args, options.get("stdout"))
         super()._on_command(_process, args, *others, **options)
 
     def _on_variable(self, _variables: object, key: str | bytes) -> None:
@@ -274,6 +324,7 @@ class LocalRecorder(FileRecorder):
             self._temporary.append(path)
         if operation is Operation.CONNECT:
             self.databases.add(self._resolve(path))
+            self._measured.add(self._resolve(path))
         if operation in _OVERWRITING:
             self._overwritten.add(path)
         self._add_write(operation, path)
@@ -345,6 +396,8 @@ class LocalRecorder(FileRecorder):
                 self.directories.add(path if after == NOT_A_FILE else os.path.dirname(path))
             if after == NOT_A_FILE or (before is None and after == ABSENT) or self._has_written(path):
                 continue
+            if after != before:
+                self._changed.add(os.fsencode(self._resolve(path)))
             # A file that is older than the run, or that Python has read, may have been changed by the user instead.
             is_new = before in (None, ABSENT) or (before and before.changed_ns >= self._started_ns)
             if after != before and is_new and not self.observations.has_read(path):
@@ -379,6 +432,12 @@ class LocalRecorder(FileRecorder):
         if real is None:
             real = self._real_directories[directory] = os.path.realpath(f"{directory}/").rstrip("/")
         return f"{real}/{name}"
+
+
+def _locate(file: Any, directory: int | None = None) -> str:
+    """Return the absolute form of a path, which may be relative to a descriptor."""
+    base = "" if directory is None else find_descriptor_path(directory)
+    return os.path.abspath(os.path.join(base, os.fsdecode(file)))
 
 
 def _is_internal(frame: FrameType) -> bool:

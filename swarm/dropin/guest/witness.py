@@ -15,9 +15,8 @@ from typing import Final
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder
-from swarm.dropin.guest.unnamed_outputs import NonFileWrites, OutputSearch
+from swarm.dropin.guest.unnamed_outputs import OutputSearch
 from swarm.dropin.resuming.records import (
-    NOT_A_FILE,
     Begun,
     Found,
     Identity,
@@ -26,10 +25,9 @@ from swarm.dropin.resuming.records import (
     Returned,
     TaskKey,
     Witnessed,
-    identify,
 )
 from swarm.functions.wrappers import watch_method
-from swarm.process.open_files import has_open_sink, has_unnamed_shared_memory
+from swarm.process.open_files import has_unnamed_shared_memory
 from swarm.process.platform import count_stored_bytes, count_written_bytes
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
@@ -42,6 +40,9 @@ _FREE_SEARCH_S: Final = 0.05
 _FREE_RESUMED_SEARCH_S: Final = 1.0
 #: Creating a semaphore writes this much. The import of joblib does that to test whether it can.
 _SEMAPHORE_BYTES: Final = 32
+#: The kernel's count of stored bytes includes the file system's own data, for a task and for each of its files.
+_TASK_OVERHEAD_BYTES: Final = 1_000_000
+_FILE_OVERHEAD_BYTES: Final = 32_768
 
 
 class Witness:
@@ -69,21 +70,15 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
-        self._non_file_writes: Final = NonFileWrites()
         self._search: Final = OutputSearch(_FREE_RESUMED_SEARCH_S if is_resumed else _FREE_SEARCH_S)
         self._started_ns = 0
-        #: The results of ``_count_writes`` before the task.
-        self._process_bytes = 0.0
-        self._thread_bytes = 0.0
-        self._stored_bytes = 0.0
+        self._has_counter: Final = not math.isnan(count_written_bytes())
+        #: The result of ``_count_mapped_bytes`` before the task.
+        self._mapped_bytes = 0.0
         self._module_count = 0
-        self._is_accounted = False
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
-        self._non_file_writes.install()
         watch_method(_posixshmem, "shm_open", self._note_shared_memory)
-        if not is_remote:
-            self._printing.install()
 
     def start_task(self, task: TaskKey) -> None:
         started_at = thread_time()
@@ -96,9 +91,8 @@ class Witness:
             self._held.start_task()
             self._printing.start_task()
             self._module_count = len(sys.modules)
-            self._process_bytes = self._count_writes()
-            self._thread_bytes = self._count_writes(only_main_thread=True)
-            self._stored_bytes = count_stored_bytes()
+            self.files.writes.start_task()
+            self._mapped_bytes = _count_mapped_bytes()
             self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
@@ -114,18 +108,23 @@ class Witness:
         is_abandoned = self.budget.is_spent
         found: Found = {}
         has_found_all = True
+        surplus_bytes = 0.0
+        objection = None
         try:
-            objection = None if is_abandoned else self._find_objection(written, values or b"")
-            if not (is_abandoned or objection or self._is_accounted):
-                has_stored = self._has_stored_elsewhere(written)
+            if not is_abandoned:
+                surplus_bytes = self._count_surplus(written)
+                objection = self._find_objection(written, values or b"", has_surplus=bool(surplus_bytes))
+            if surplus_bytes and not objection:
                 searched_at = thread_time()
                 found, has_found_all = self._search.search(self.files.list_directories(written), self._started_ns)
                 started_at += thread_time() - searched_at  # the search has its own limit
-                if has_stored and not found:  # a mere pipeline stores nothing
-                    objection = "they wrote files that could not be found; pass their directory as an argument"
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
-        output = None if is_abandoned or objection else self._printing.output
+        if not (self._has_counter or self.files.has_commands):  # macOS has only the search
+            surplus_bytes = 0
+        output = None
+        if not (is_abandoned or objection):
+            output = {} if self._is_remote else self._printing.output
         records: list[Record] = [
             Witnessed(
                 task,
@@ -139,6 +138,8 @@ class Witness:
                 found,
                 has_found_all,
                 self._held.list_databases(written),
+                surplus_bytes,
+                self._list_uncounted_appends(written),
             )
         ]
         if values is not None and output is not None:
@@ -176,62 +177,42 @@ class Witness:
         finally:
             self.end_call()
 
-    def _find_objection(self, written: dict[bytes, Identity], values: bytes) -> str | None:
+    def _find_objection(self, written: dict[bytes, Identity], values: bytes, *, has_surplus: bool) -> str | None:
         """Complete a task's outputs, and return the reason why it cannot be reused, if there is one."""
-        # The size of a file to which several processes append says nothing about this one.
-        sizes = [max(0, one.size_bytes) for path, one in written.items() if path not in self.files.appended]
-        process_bytes = self._count_writes() - self._process_bytes
-        has_other_writes = process_bytes not in (0, sum(sizes))
-        if objection := self._held.end_task(written, has_other_writes=has_other_writes):
+        if objection := self._held.end_task(written, has_surplus=has_surplus):
             return objection
         if self._shares_memory:
             return "their process could write to shared memory"
-        file_bytes = self._measure_growth(written) if has_other_writes else process_bytes
-        self._is_accounted = process_bytes == file_bytes
-        if process_bytes < file_bytes:  # other processes may have appended to the same files
-            self._is_accounted = not self._may_explain_more(written)
         if self._is_remote:
-            self._is_accounted |= self.files.is_supervised
             return None  # the root has its values and its output
         if not self._allowance.has_room(len(values) + self._printing.size_bytes):
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
-        if objection := self._printing.find_objection(sizes, has_other_writes=has_other_writes):
-            return objection
-        if has_other_writes and self._has_surplus(file_bytes) and not self._may_explain_more(written):
-            return "compiled code wrote unrecorded output; if that is a file, pass its path as an argument"
-        return None
+        return self._printing.find_objection(has_surplus=has_surplus)
 
-    def _count_writes(self, *, only_main_thread: bool = False) -> float:
-        """Return the kernel's count of written bytes, without the records, messages and printed text."""
-        known_bytes = self._journal.written_bytes + self._printing.size_bytes + self._non_file_writes.sent_bytes
-        if not only_main_thread:
-            known_bytes += self._non_file_writes.captured_bytes
-        return count_written_bytes(only_main_thread=only_main_thread) - known_bytes
-
-    def _has_stored_elsewhere(self, written: dict[bytes, Identity]) -> bool:
-        """Return whether a task has written to a disk, although its only known outputs are unchanged logs."""
-        if written.keys() - self.files.initial_sizes.keys():  # even a removed file leaves pages in the count
-            return False
-        return count_stored_bytes() > self._stored_bytes and not self._measure_growth(written)
-
-    def _has_surplus(self, file_bytes: float) -> bool:
-        """Return whether the calls' own thread has written more than their files have grown."""
-        surplus_bytes = self._count_writes(only_main_thread=True) - self._thread_bytes - file_bytes
+    def _count_surplus(self, written: dict[bytes, Identity]) -> float:
+        if self.files.is_supervised:
+            return 0
+        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
+        limit_bytes = sum(sizes) + len(sizes) * _FILE_OVERHEAD_BYTES + _TASK_OVERHEAD_BYTES
+        if _count_mapped_bytes() - self._mapped_bytes > limit_bytes:
+            return math.nan
+        surplus_bytes = self.files.count_surplus(written)
         if surplus_bytes == _SEMAPHORE_BYTES and len(sys.modules) > self._module_count:
-            return False
-        return surplus_bytes > 0
+            return 0
+        return surplus_bytes
 
-    def _measure_growth(self, written: dict[bytes, Identity]) -> int:
-        sizes = dict.fromkeys(written, 0) | self.files.initial_sizes
-        return sum(max(0, identify(path, math.inf).size_bytes - size) for path, size in sizes.items())
-
-    def _may_explain_more(self, written: dict[bytes, Identity]) -> bool:
-        """Return whether a task's known effects can take more writes than the growth of its files shows."""
-        may_rewrite = any(one != NOT_A_FILE and path not in self.files.initial_sizes for path, one in written.items())
-        return may_rewrite or self.files.has_unmeasured_writes or has_open_sink()
+    def _list_uncounted_appends(self, written: dict[bytes, Identity]) -> dict[bytes, int]:
+        sizes = self.files.initial_sizes
+        counted = self.files.writes.by_inode
+        return {path: sizes[path] for path in sizes.keys() & written if written[path].inode not in counted}
 
     def _note_shared_memory(self, *_args: object, **_options: object) -> None:
         self._shares_memory = True
+
+
+def _count_mapped_bytes() -> float:
+    """Return roughly how much has reached a disk without a write, as through ``mmap``."""
+    return count_stored_bytes() - count_written_bytes()
 
 
 @functools.cache

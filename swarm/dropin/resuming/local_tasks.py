@@ -44,6 +44,11 @@ __all__: list[str] = []
 _CHEAP_S: Final = 0.001
 #: SQLite keeps these beside a database while a process uses it.
 _DATABASE_SUFFIXES: Final = (b"-journal", b"-shm", b"-wal")
+_UNVERIFIED_VARIABLE: Final = "SWARM_REUSE_UNVERIFIED"
+_UNVERIFIED_REASON: Final = (
+    "a command or compiled code printed or wrote data that could not be traced to a file.\n"
+    f"If all of their outputs still exist, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
+)
 
 
 @attrs.define
@@ -90,6 +95,8 @@ class LocalTasks:
         #: The last versions in each job's ``Witnessed.found``, and the files that no longer have those.
         self._found: Final[dict[str, Found]] = collections.defaultdict(dict)
         self._lost: Final[dict[str, set[bytes]]] = {}
+        #: The records of each job that have a surplus of written bytes.
+        self._with_surplus: Final[dict[str, list[Witnessed]]] = collections.defaultdict(list)
         self._ended_ns: Final = ended_ns
         self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
@@ -112,6 +119,10 @@ class LocalTasks:
                 self._add_finished(record, run)
             elif isinstance(record, Changed):
                 self._add_returned(record.events)
+        self._unverified: Final[set[TaskKey]] = set()
+        for job, tasks in self._with_surplus.items():
+            if os.environ.get(_UNVERIFIED_VARIABLE) != "1" and not self._is_balanced(job):
+                self._unverified.update(one.task for one in tasks)
         for path in set(self.appended.values()):
             with contextlib.suppress(OSError):
                 if self._is_intact(path, run):
@@ -145,7 +156,7 @@ class LocalTasks:
         return task in self._tasks
 
     def is_complete(self, task: TaskKey) -> bool:
-        return task in self._tasks and self._tasks[task][0].output is not None
+        return task in self._tasks and self._tasks[task][0].output is not None and task not in self._unverified
 
     def explain_gap(self, task: TaskKey) -> str:
         """Return the reason why a task's record is not complete."""
@@ -153,6 +164,8 @@ class LocalTasks:
             return "recording them would have slowed the run down; use --resume from the first run"
         if task in self._tasks and (objection := self._tasks[task][0].objection):
             return escape_line(objection)
+        if task in self._unverified:
+            return _UNVERIFIED_REASON
         return "their output was not recorded"
 
     def begin_submission(self, *, starts_map: bool) -> None:
@@ -205,6 +218,8 @@ class LocalTasks:
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
         self._found[record.task[0]].update(record.found)
+        if record.surplus_bytes:
+            self._with_surplus[record.task[0]].append(record)
         for path, tail in record.tails.items():
             if tail[0]:
                 self._tails[record.task[0]].setdefault(path, tail)
@@ -249,6 +264,18 @@ class LocalTasks:
             self._lost[job] = {path for path in unnamed if not (_is_kept(path, *found[path]) or is_ignored(path))}
         lost = self._lost[job]
         return next(iter(lost.intersection(record.found) if record.has_found_all else lost), None)
+
+    def _is_balanced(self, job: str) -> bool:
+        """Return whether a job's unnamed outputs and its commands' appends are exactly as large as its surplus."""
+        tasks = self._with_surplus[job]
+        sizes: dict[bytes, list[int]] = collections.defaultdict(list)
+        for task in tasks:
+            for path, size_bytes in task.initial_sizes.items():
+                sizes[path] += (size_bytes, task.written[path].size_bytes)
+        for path, (version, _) in self._found[job].items():
+            if not self._has_author(path):
+                sizes[path] += (0, version.size_bytes)
+        return sum(task.surplus_bytes for task in tasks) == sum(max(one) - min(one) for one in sizes.values())
 
     def _has_author(self, path: bytes) -> bool:
         """Return whether a file is a recorded output, or belongs to a recorded database or temporary directory."""

@@ -214,6 +214,10 @@ class Witnessed(_Record, frozen=True):
     has_found_all: bool = True
     #: The written files that are SQLite databases, and that its run has changed.
     databases: list[bytes] = []
+    #: What it has written beyond its known outputs, or NaN if that is unknown. See ``write_counter``.
+    surplus_bytes: float = 0
+    #: The written files to which it may have appended some of that, each with its earlier size.
+    initial_sizes: dict[bytes, int] = {}
 
 
 class Returned(_Record, frozen=True):
@@ -247,8 +251,8 @@ Record = (
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 
-def append_record(descriptor: int, *records: Record | Begun) -> int:
-    """Append records in one write, because several processes share the file, and return their size."""
+def append_record(descriptor: int, *records: Record | Begun) -> None:
+    """Append records in one write, because several processes share the file."""
     pieces: list[bytes] = []
     for record in records:
         encoded = msgspec.msgpack.encode(record)
@@ -256,7 +260,6 @@ def append_record(descriptor: int, *records: Record | Begun) -> int:
     data = b"".join(pieces)
     if os.write(descriptor, data) < len(data):
         raise OSError("the disk is full")
-    return len(data)
 
 
 def read_records(file: BinaryIO) -> Iterator[Record]:
@@ -323,14 +326,13 @@ class JournalWriter:
         self._path: Final = path
         self._descriptor = -1
         self._status: os.stat_result | None = None
-        self.written_bytes = 0
 
     def append(self, *records: Record | Begun) -> bool:
         try:
             if not self._is_open():
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
                 self._status = os.fstat(self._descriptor)
-            self.written_bytes += append_record(self._descriptor, *records)
+            append_record(self._descriptor, *records)
         except OSError:  # a task without its record is not reused
             return False
         return True

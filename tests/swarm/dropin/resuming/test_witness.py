@@ -137,51 +137,18 @@ def test_writes_are_recorded(record, tmp_path, call, written):
     assert task.written.keys() == expected.keys()
 
 
-def test_writes_that_no_record_explains_prevent_reuse_unless_their_files_still_exist(record, tmp_path):
-    before = """
-import ctypes, logging, multiprocessing, socket, sqlite3, threading
+WRITERS = """
+import ctypes, logging, multiprocessing, numpy, socket, sqlite3, ssl, threading
 sys.dont_write_bytecode = False
 libc = ctypes.CDLL(None)
-def save(size=10):
-    file = libc.creat(b"image", 0o600)
-    libc.write(file, bytes(size), size)
+def save(name):
+    file = libc.creat(name.encode(), 0o600)
+    libc.write(file, b"1", 1)
     libc.close(file)
-"""
-    expected = {
-        "print(1); print(2, file=sys.stderr); import helper": "reused",
-        "open('new', 'w').write('text'); open('lines', 'a').write('text' * 100)": "reused",
-        "import joblib": "reused",
-        "subprocess.check_output(['echo'])": "reused",
-        "logging.basicConfig(filename='log'); logging.error('text' * 100)": "reused",
-        "save()": "repeated",
-        "libc.write(1, b'text', 4)": "repeated",
-        "os.mkdir('out'); logging.error('text'); open('lines', 'a').write('text'); save()": "repeated",
-        "open('new', 'w').write('text'); save()": "while kept",
-        "thread = threading.Thread(target=save); thread.start(); thread.join()": "while kept",
-        "subprocess.check_output('echo 1 | tee ima$1ge', shell=True)": "while kept",
-        "base = sqlite3.connect('base'); base.execute('create table a (b)'); base.close(); save()": "while kept",
-        "end = socket.create_server(('127.0.0.1', 0)); link = socket.create_connection(end.getsockname())": "reused",
-        "libc.write(link.fileno(), b'text', 4); save()": "while kept",
-        "time.sleep(0.05)  # the clock for files is coarse": "reused",
-        "with tempfile.TemporaryFile() as file: file.write(b'text')": "reused",
-        "subprocess.check_output('echo 1 | tee .hid$1den', shell=True)": "repeated",
-        "base = sqlite3.connect('base'); base.execute('create table c (d)'); base.close()": "reused",
-        "multiprocessing.Lock()": "reused",
-        "libc.write(link.fileno(), b'text', 4)": "reused",
-    }
-    tasks = load([Started(0, {}), *record(*expected, before=before)])
-    kept = [tasks.is_complete(("job", one)) and find_changes(tasks, one, 1) == [False] for one in range(len(expected))]
-    (tmp_path / "image").write_bytes(b"")
-    found = dict.fromkeys(expected, "repeated")
-    for number, call in enumerate(expected):
-        if kept[number]:
-            found[call] = "while kept" if find_changes(tasks, number, 1) == [True] else "reused"
-    assert found == expected
-
-
-def test_tls_and_captured_output_are_not_mistaken_for_the_files_of_others(record):
-    before = """
-import socket, ssl
+def in_thread(function, *args):
+    thread = threading.Thread(target=function, args=args)
+    thread.start()
+    thread.join()
 def greet():
     link, _other = socket.socketpair()
     link.settimeout(0.01)
@@ -189,12 +156,65 @@ def greet():
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(link, server_hostname="localhost")
     except TimeoutError:
         pass
-other = os.open("other", os.O_CREAT)
-pathlib.Path("other").write_text("text")
+def run_sql(script):
+    base = sqlite3.connect("base")
+    base.cursor().executescript(script)
+    base.close()
+logging.basicConfig(filename="log")
 """
-    calls = ["greet()", "subprocess.check_output(['echo'])", "subprocess.check_output('echo | cat', shell=True)"]
-    records = record(*(f"{call}; os.fchmod(other, 0o600)" for call in calls), before=before)
-    assert [bool(one.found) for one in records if isinstance(one, Witnessed)] == [False, False, True]
+KNOWN_WRITES = [
+    "print(1); print(2, file=sys.stderr); import helper, joblib",
+    "open('new', 'w').write('text'); open('lines', 'a').write('text' * 100); logging.error('text')",
+    "numpy.save('a', numpy.ones(9)); numpy.save('a', numpy.ones(5)); numpy.savez('b', numpy.ones(9))",
+    "numpy.save('c', numpy.ones(9)); os.replace('c.npy', 'd.npy')",
+    "numpy.memmap('mapped', mode='w+', shape=2_000_000)[:] = 1",
+    "subprocess.check_output(['cat'], input='\u00e9', encoding='utf-8')",
+    "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected')",
+    "run_sql('create table if not exists a (b); insert into a values (1)')",
+    "with tempfile.TemporaryFile() as file: file.write(b'text')",
+    "with tempfile.NamedTemporaryFile() as file: save(file.name)",
+    "with tempfile.TemporaryDirectory() as top: save(f'{top}/part')",
+    "multiprocessing.SimpleQueue().put(1); greet(); in_thread(greet)",
+]
+
+
+def test_one_byte_in_an_unknown_file_prevents_reuse_whatever_else_a_call_writes(record, tmp_path_factory, monkeypatch):
+    elsewhere = tmp_path_factory.mktemp("elsewhere")
+    monkeypatch.setenv("FAR", str(elsewhere / "file"))
+    hidden = [
+        "save(os.environ['FAR'])",
+        "in_thread(save, '.hidden')",
+        "subprocess.check_output('tee $FAR', input=b'1', shell=True)",
+    ]
+    unknown = [f"{known}; {write}" for known in KNOWN_WRITES for write in hidden]
+    unknown += ["libc.write(1, b'1', 1)", f"run_sql('vacuum into \"{elsewhere}/base\"')"]
+    calls = [*KNOWN_WRITES, *unknown]
+    records = [Started(0, {}), *record(*calls, before=WRITERS)]
+    tasks = load(records)
+    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == KNOWN_WRITES
+    last = ("job", len(calls) - 1)
+    assert "SWARM_REUSE_UNVERIFIED=1" in tasks.explain_gap(last)
+    monkeypatch.setenv("SWARM_REUSE_UNVERIFIED", "1")
+    assert load(records).is_complete(last)
+
+
+def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
+    calls = ["os.system('echo 1 >> lines')", "os.system('cp main.py ima$1ge')", "save('folder/a'); save('.hidden')"]
+    *records, last = [Started(0, {}), *record(*calls, before=WRITERS)]
+    assert not any(load([*records, last]).is_complete(("job", number)) for number in range(3))
+    tasks = load(records)
+    assert all(tasks.is_complete(("job", number)) for number in range(2))
+    assert find_changes(tasks, 1, 1) == [False]
+    (tmp_path / "image").unlink()
+    assert [find_changes(tasks, number, 1) for number in range(2)] == [[False], [True]]
+
+
+def test_a_file_whose_writes_are_counted_behaves_as_usual(record):
+    record(
+        "open('new', 'w').write('text'); assert open('new').read() == 'text'",
+        "file = open('new', 'wb'); file.close(); other = open('data', 'wb')",
+        "try: file.raw.write(b'text')\n    except ValueError: pass\n    else: assert False",
+    )
 
 
 def test_each_task_checks_a_file_again(record):

@@ -1,0 +1,214 @@
+"""The comparison of the kernel's exact count of written bytes with the writes whose destinations are known.
+
+The difference is a task's *surplus*, which may be in any file. A write that is not counted here can therefore make a
+call run again, but cannot lose an output.
+"""
+
+from __future__ import annotations
+
+import collections
+import functools
+import io
+import logging
+import posix
+import re
+import socket
+import subprocess
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from multiprocessing.connection import Connection
+from multiprocessing.synchronize import SemLock
+from typing import Any, Final
+
+from swarm.dropin.guest.budget import EVENT_S, Budget
+from swarm.dropin.resuming.records import Identity
+from swarm.functions.wrappers import hide_frame, watch_method
+from swarm.process.open_files import BUFFERED_FILES
+from swarm.process.platform import count_written_bytes
+
+__all__: list[str] = []
+
+# A recorder replaces the functions in modules' namespaces with wrappers, but not those in a tuple.
+_ORIGINALS: Final = (posix.fstat, posix.write, io.FileIO.write)
+#: The time that reading the kernel's count takes twice.
+_MEASUREMENT_S: Final = 6e-6
+_SQLITE_METHODS: Final = ("__exit__", "close", "commit", "execute", "executemany", "executescript", "rollback")
+#: These statements let SQLite write to a file to which the call has not connected.
+_OTHER_DATABASE: Final = re.compile(r"\b(attach|vacuum\b[^;]*\binto)\b", re.IGNORECASE)
+
+
+class WriteCounter:
+    """The known writes of this process. As a context manager, it counts all that the current thread writes.
+
+    Attributes:
+        by_inode: What Python has written to each file during the task.
+        compiled_bytes: The rest of the task's files, which compiled code has either written or mapped.
+    """
+
+    def __init__(self, budget: Budget) -> None:
+        self.by_inode: Final[collections.Counter[int]] = collections.Counter()
+        self.compiled_bytes = 0
+        self._budget: Final = budget
+        self._known_bytes = 0.0
+        #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
+        self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
+        self._has_other_database = False
+        self._has_tls = False
+
+    def install(self) -> None:
+        communicate = subprocess.Popen.communicate
+
+        @functools.wraps(communicate)
+        def count_output(*args: Any, **options: Any) -> Any:
+            outputs = communicate(*args, **options)
+            for output in filter(None, outputs):
+                self._known_bytes += len(output.encode(errors="replace") if isinstance(output, str) else output)
+            return outputs
+
+        subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
+        SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
+        watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
+        watch_method(socket.socket, "__init__", self._watch_tls)  # importing ssl now would be slow
+        logs = [getattr(handler(), "stream", None) for handler in vars(logging)["_handlerList"]]
+        for value in (*logs, *vars(sys.modules["__main__"]).values()):
+            if value is not sys.stdout and value is not sys.stderr:
+                self.watch_file(value)
+
+    def start_task(self) -> None:
+        self.by_inode.clear()
+        self.compiled_bytes = 0
+        self._known_bytes = count_written_bytes()
+
+    def count_unknown(self) -> float:
+        """Return the rest of what the process and its finished commands have written during the task, or NaN."""
+        return count_written_bytes() - self._known_bytes
+
+    def add_version(self, version: Identity) -> None:
+        """Count a file that the task has written from its start, once that is complete."""
+        if version.size_bytes >= 0:
+            self.compiled_bytes += max(0, version.size_bytes - self.by_inode.pop(version.inode, 0))
+
+    def add_write(self, size_bytes: int, descriptor: int, _data: object) -> None:
+        """Count a call of ``os.write``."""
+        read_status, _, _ = _ORIGINALS
+        if not self._budget.is_spent:
+            self._add(read_status(descriptor).st_ino, size_bytes)
+
+    def watch_file(self, file: Any, /, *_args: object, **_options: object) -> None:
+        """Count the writes of a buffered file. Any other value is ignored."""
+        if type(file) not in BUFFERED_FILES or self._budget.is_spent:
+            return
+        read_status, write_descriptor, write_raw = _ORIGINALS
+        raw = getattr(getattr(file, "buffer", file), "raw", None)
+        if raw is None or type(raw).write is not write_raw or raw.closed or not raw.writable():
+            return
+        descriptor = raw.fileno()
+        inode = read_status(descriptor).st_ino
+        reference = weakref.ref(raw)  # a cycle would delay its closing
+
+        def write(data: Any) -> Any:
+            self._add(inode, len(data))
+            target = reference()  # the garbage collector clears this before it flushes the file
+            # A signal's handler may raise after an ordinary call, and the buffer would then write its data again.
+            [count] = map(write_raw, [target], [data]) if target else map(write_descriptor, [descriptor], [data])
+            return count
+
+        raw.write = write
+
+    def watch_hdf5(self) -> None:
+        """Count what h5py writes. It rewrites parts of its files, and holds one lock during each operation."""
+        module: Any = sys.modules.get("h5py._objects")
+        lock = getattr(module, "phil", None)
+        if lock is not None and not isinstance(lock, _MeasuredLock):
+            module.phil = _MeasuredLock(lock, self)
+            self._budget.on_spent.append(functools.partial(setattr, module, "phil", lock))
+
+    def watch_sqlite(self, connect: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a ``sqlite3.connect`` whose connections count what they write. SQLite writes most pages twice."""
+        module = sys.modules["_sqlite3"]
+        cursor_class = self._derive(module.Cursor)
+        connection_class = self._derive(module.Connection)
+        connection_class.cursor = lambda self, factory=cursor_class: module.Connection.cursor(self, factory)
+
+        @functools.wraps(connect)
+        def connect_measured(*args: Any, **options: Any) -> Any:
+            if len(args) <= 1 and args != (":memory:",) and not self._budget.is_spent:
+                options.setdefault("factory", connection_class)
+            return connect(*args, **options)
+
+        return connect_measured
+
+    def __enter__(self) -> None:
+        starts = self._starts[threading.get_ident()]
+        starts.append(0 if starts else count_written_bytes(only_this_thread=True))
+
+    def __exit__(self, *_details: object) -> None:
+        starts = self._starts[threading.get_ident()]
+        start = starts.pop()
+        if not starts:
+            self._budget.spend(_MEASUREMENT_S)
+            size_bytes = count_written_bytes(only_this_thread=True) - start
+            self._known_bytes += size_bytes
+
+    def _add(self, inode: int, size_bytes: int) -> None:
+        self._known_bytes += size_bytes
+        self.by_inode[inode] += size_bytes
+
+    def _derive(self, base: type) -> Any:
+        """Return a subclass whose methods are measured, because those of SQLite's classes cannot be replaced."""
+        derived = type(base.__name__, (base,), {"__module__": base.__module__, "__slots__": ()})
+        for name in vars(base).keys() & _SQLITE_METHODS:
+            setattr(derived, name, self._measure(getattr(base, name), self._is_database_write))
+            self._budget.on_spent.append(functools.partial(delattr, derived, name))
+        return derived
+
+    def _is_database_write(self, _owner: object, statement: object = None, *_args: object) -> bool:
+        self._budget.spend(EVENT_S)
+        if isinstance(statement, str):
+            if statement.startswith(("select", "SELECT")) and ";" not in statement:
+                return False
+            self._has_other_database |= bool(_OTHER_DATABASE.search(statement))
+        return not self._has_other_database
+
+    def _watch_tls(self, *_args: object, **_options: object) -> None:
+        """Count what TLS sends. Plain sockets are not in the kernel's count."""
+        kind = getattr(sys.modules.get("ssl"), "SSLSocket", None)
+        if kind is not None and not self._has_tls:
+            self._has_tls = True
+            kind.do_handshake = self._measure(kind.do_handshake)
+            kind.send = self._measure(kind.send)
+
+    def _measure(self, method: Callable[..., Any], is_wanted: Callable[..., bool] | None = None) -> Any:
+        @functools.wraps(method)
+        def measured(*args: Any, **options: Any) -> Any:
+            try:
+                if is_wanted is not None and not is_wanted(*args):
+                    return method(*args, **options)
+                with self:
+                    return method(*args, **options)
+            except BaseException as exc:
+                hide_frame(exc)
+                raise
+
+        return measured
+
+
+class _MeasuredLock:
+    """A lock that counts what its holder writes."""
+
+    def __init__(self, lock: Any, counter: WriteCounter) -> None:
+        self._lock: Final = lock
+        self._counter: Final = counter
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._lock, name)
+
+    def __enter__(self) -> Any:
+        self._counter.__enter__()
+        return self._lock.__enter__()
+
+    def __exit__(self, *details: object) -> None:
+        self._lock.__exit__(*details)
+        self._counter.__exit__()
