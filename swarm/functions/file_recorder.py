@@ -15,7 +15,7 @@ import posix  # the functions of os are wrapped
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, ClassVar, Final
 
@@ -101,7 +101,6 @@ class FileRecorder(abc.ABC):
 
     Attributes:
         commands: Those of the current call. The lane resets this.
-        is_supervised: It has the kernel's record, which includes all outputs.
     """
 
     #: The number of a command's arguments that are searched for paths, or None for all.
@@ -109,7 +108,6 @@ class FileRecorder(abc.ABC):
 
     def __init__(self) -> None:
         self.commands = Commands.NONE
-        self.is_supervised = False
 
     def wrap(self, name: str, function: Any) -> Any:
         """Return a wrapper that reports to this recorder, for a function in ``AUDITED`` or ``UNAUDITED``."""
@@ -138,11 +136,13 @@ class FileRecorder(abc.ABC):
             if operation is Operation.SCAN and package not in _PATH_MODULES:
                 self._add_use(Use.STATUS, path + MEMBERS)
 
+    def note_versions(self, versions: Mapping[tuple[Operation, str], Any]) -> None:  # noqa: B027 -- it is optional
+        """Note the versions that paths had when a supervised call used them, if others can change them meanwhile."""
+
     def note_supervised(
         self, operations: Sequence[tuple[Operation, str]], programs: Collection[str], timed: Iterable[str]
     ) -> None:
         """Note the supervisor's record of a call, given its programs, and the paths whose times it used."""
-        self.is_supervised = True
         changes = [(operation, path) for operation, path in operations if operation not in READING]
         prepared = _list_prepared(changes)
         for operation, path in changes:

@@ -14,7 +14,7 @@ import os
 import re
 import sys
 import tempfile
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import AbstractContextManager
 from importlib.machinery import ExtensionFileLoader
 from pathlib import Path
@@ -34,6 +34,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.functions.file_events import Operation
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace
 from swarm.functions.view import View
@@ -80,8 +81,9 @@ class CallWatcher:
     def start(self) -> None:
         """Prepare for a task. That must precede every other use, and the installation of a witness."""
 
-    def ignore(self, owner: object, name: str) -> None:
-        """Take whatever a function does for the worker's own work."""
+    def set_listener(self, listener: Callable[[Operation, str], object]) -> bool:
+        """Give the supervisor a ``Listener`` that can be pickled. Return False if there is no supervisor."""
+        return False
 
     def begin_task(self, clearance: Clearance | None, *, is_divisible: bool) -> None:
         """Begin a group of calls. Unless it is divisible, they can only be repeated together."""

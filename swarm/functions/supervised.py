@@ -57,7 +57,6 @@ class SupervisedObserver(Reporter):
         super().__init__(code, view, in_place)
         self._is_started = False
         self._surroundings: Final = Surroundings(code, view, in_place)
-        self._ignored: Final[set[tuple[object, str]]] = set()
         self._clearance: Clearance | None = None
         self._is_divisible = True
         self._supervision = Supervision()
@@ -79,19 +78,19 @@ class SupervisedObserver(Reporter):
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
         for owner, name in _CODE_SEARCHES:
-            self.ignore(owner, name)
+            self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
         self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
         self._assign_role(os.path, "realpath", _find_resolver_role)
         self._assign_role(Path, "resolve", _find_resolver_role)
         if self._view is not None and self._view.layout.shared:
             os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
+        if self._in_place is not None or (self._view is not None and self._view.layout.shared):
             for field in _STATUS_FIELDS:
                 self._watch_field(field)
 
-    def ignore(self, owner: object, name: str) -> None:
-        if (owner, name) not in self._ignored:
-            self._ignored.add((owner, name))
-            self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
+    def set_listener(self, listener: Callable[[Operation, str], object]) -> bool:
+        self._supervisor.set_listener(listener)
+        return True
 
     def begin_task(self, clearance: Clearance | None, *, is_divisible: bool) -> None:
         self._clearance = clearance
@@ -237,6 +236,7 @@ class SupervisedObserver(Reporter):
         uses, programs = self._supervisor.take_uses()
         timed = _take_paths(self._timed, uses.operations)
         if recorder is not None:
+            recorder.note_versions(uses.versions)
             recorder.note_supervised(uses.operations, programs, timed)
             if not uses.is_complete:
                 recorder.give_up()

@@ -107,6 +107,33 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     assert not list(caller.directory.parent.glob("config/*"))  # the user is not logged in
 
 
+def test_in_place_the_supervisors_record_decides_which_calls_repeat(caller, tmp_path):
+    program = """
+        import multiprocessing, os, subprocess
+
+        def copy(number):
+            assert type(open) is type(len)
+            subprocess.run(["sh", "-c", "cat data/0$0.txt | cat > ../far/$0", str(number)], check=True)
+            if number == 3:
+                os.path.getmtime("data/03.txt")
+            return os.urandom(8).hex()
+
+        with multiprocessing.Pool() as pool:
+            print(*(pool.apply(copy, [number]) for number in range(4)))
+    """
+    arguments = ("--on", HERE, "--no-local", "--resume", "main.py")
+    (tmp_path / "far").mkdir()
+
+    first = run(caller, *arguments, files={"main.py": program})
+    (tmp_path / "far/1").unlink()
+    (caller.directory / "data/02.txt").touch()
+    (caller.directory / "data/03.txt").touch()
+    second = run(caller, *arguments)
+
+    assert [mark in first.stdout for mark in second.stdout.split()] == [True, False, True, False], second.stderr
+    assert (tmp_path / "far/1").read_text() == (caller.directory / "data/01.txt").read_text()
+
+
 def test_calls_move_here_once_the_private_root_has_reached_the_limit(caller):
     program = """
         import concurrent.futures, os, time

@@ -1,7 +1,7 @@
 """The record of the files and variables that calls use on the program's own files.
 
-It has what goes through Python, and the files that a call names to a C library or a subprocess. For the files that
-stay open between calls, see ``held_files``.
+Without the supervisor, it has what goes through Python, and the files that a call names to a C library or a
+subprocess. For the files that stay open between calls, see ``held_files``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import os
 import posix  # the functions of os are wrapped
 import stat
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from threading import get_ident
 from time import thread_time
 from types import FrameType
@@ -67,6 +67,7 @@ class LocalRecorder(FileRecorder):
         budget: Once it is spent, only appends are noted.
         started_ns: The start of the run.
         save: Adds a record to the journal.
+        is_supervised: It gets the supervisor's record, and only watches variables itself.
 
     Attributes:
         appended: The files that calls have opened for appending.
@@ -78,8 +79,11 @@ class LocalRecorder(FileRecorder):
         has_commands: The task has run one.
     """
 
-    def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
+    def __init__(
+        self, budget: Budget, started_ns: int, save: Callable[[Record], object], *, is_supervised: bool
+    ) -> None:
         super().__init__()
+        self.is_supervised: Final = is_supervised
         self.appended: Final[set[bytes]] = set()
         self.databases: Final[set[str]] = set()
         self.directories: Final[set[str]] = set()
@@ -122,12 +126,15 @@ class LocalRecorder(FileRecorder):
         return bool(self.appended)
 
     def install(self, *, is_remote: bool) -> None:
-        hooks = Hooks(self, _is_program)
-        hooks.install(is_remote=is_remote)
         variables = type(os.environ)
         restore = functools.partial(setattr, variables, "__getitem__", variables.__getitem__)
-        self._budget.on_spent.extend((hooks.remove, restore))
+        self._budget.on_spent.append(restore)
         watch_method(variables, "__getitem__", self._on_variable)
+        if self.is_supervised:
+            return
+        hooks = Hooks(self, _is_program)
+        hooks.install(is_remote=is_remote)
+        self._budget.on_spent.append(hooks.remove)
         self.writes.install()
         self.printing.install()
         # pickle looks the function up in posix.
@@ -179,7 +186,8 @@ class LocalRecorder(FileRecorder):
                 self._forget_events()
             self.observations.start_call(call)
             self._call = call
-            self._note_arguments(call)
+            if not self.is_supervised:
+                self._note_arguments(call)
             self._budget.spend(thread_time() - started_at)
             self._budget.start_call()
         self._index = index
@@ -229,6 +237,13 @@ class LocalRecorder(FileRecorder):
                 self._budget.spend(EVENT_S)
             else:
                 self._observe(self._note_new, args, super().note_event, event, args)
+
+    def note_versions(self, versions: Mapping[tuple[Operation, str], Any]) -> None:
+        self.observations.earlier = {
+            (path, operation is Operation.LIST): version
+            for (operation, path), version in reversed(list(versions.items()))
+            if version is not None
+        }
 
     def give_up(self) -> None:
         self._budget.exhaust()
@@ -310,8 +325,8 @@ class LocalRecorder(FileRecorder):
         if not is_user_path(path):
             return None
         # Libraries look for their settings and caches in hidden directories.
-        if not is_opened and "/." in path.removeprefix(self.observations.directory) and not _is_called_by_program():
-            return None
+        if not is_opened and "/." in path.removeprefix(self.observations.directory):
+            return path if self.is_supervised or _is_called_by_program() else None
         return path
 
     def _add_operation(self, operation: Operation, path: str) -> None:
@@ -322,7 +337,7 @@ class LocalRecorder(FileRecorder):
             return
         if caller.f_code.co_name == "mkdtemp":
             self._temporary.append(path)
-        if operation is Operation.CONNECT:
+        if operation is Operation.CONNECT and not path.endswith("-journal"):  # see HeldFiles
             self.databases.add(self._resolve(path))
             self._measured.add(self._resolve(path))
         if operation in _OVERWRITING:

@@ -27,6 +27,7 @@ class Observations:
     Attributes:
         lasting: The new ones that count for all later calls. The witness empties this and the following.
         own: The others that count for each call of the task, by its index.
+        earlier: The versions that a supervised call has found, by their path and by whether it listed that.
         misses: The number of times that a path was missing.
         directory: The first working directory, with a slash at its end.
     """
@@ -34,6 +35,7 @@ class Observations:
     def __init__(self, budget: Budget, started_ns: int, save: Callable[[Record], object]) -> None:
         self.lasting: list[Observation] = []
         self.own: dict[int, list[Observation]] = {}
+        self.earlier: dict[tuple[str, bool], Identity] = {}
         self.misses = 0
         self.directory = ""
         with contextlib.suppress(OSError):  # the working directory is gone
@@ -60,12 +62,13 @@ class Observations:
 
     def add(self, kind: str, text: str, *, is_lasting: bool) -> None:
         name = os.fsencode(text)
-        identity = observe(kind, name, math.inf)
-        self.misses += identity is ABSENT
+        present = observe(kind, name, math.inf)
+        identity = self.earlier.get((text, kind == "directory"), present)
+        self.misses += identity == ABSENT
         observation = self._latest.get((kind, name))
         if observation is None or not _is_same(observation.identity, identity):
             # The resumed program may write the file again, and this version may be gone when the task ends.
-            is_new = identity.changed_ns >= self._started_ns
+            is_new = identity == present and identity.changed_ns >= self._started_ns
             if is_new and identity.size_bytes < self._budget.count_left_s() / 2 * DIGESTED_BYTES_PER_S:
                 identity = observe(kind, name, 0)
             observation = self._latest[kind, name] = Observation(kind, name, identity)

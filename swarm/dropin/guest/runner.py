@@ -39,10 +39,9 @@ from swarm.dropin.guest.layers import check_global as check_global  # noqa: PLC0
 from swarm.dropin.guest.layers import import_submodule as import_submodule  # noqa: PLC0414
 from swarm.dropin.guest.layers import run_script as run_script  # noqa: PLC0414
 from swarm.dropin.guest.layers import set_global as set_global  # noqa: PLC0414
-from swarm.dropin.guest.local_recorder import LocalRecorder
 from swarm.dropin.guest.randomness import Randomness
 from swarm.dropin.guest.shared_objects import is_returned, is_unchanged, runs_program_hooks
-from swarm.dropin.guest.witness import get_witness
+from swarm.dropin.guest.witness import announce_use, get_witness
 from swarm.functions.guest import get_in_place, get_result_key, get_view, get_watcher
 from swarm.functions.inputs import read_arguments
 from swarm.functions.wrappers import is_library
@@ -329,8 +328,9 @@ def _watch(
     if in_place is None:
         witness = get_witness(journal, started_ns, is_resumed)
     else:
-        get_watcher().ignore(LocalRecorder, "_observe")
-        witness = get_witness(in_place.records, started_ns, is_resumed, is_remote=True)
+        task = None if is_initializer else (job, number)
+        is_supervised = get_watcher().set_listener(functools.partial(announce_use, in_place.records, task))
+        witness = get_witness(in_place.records, started_ns, is_resumed, is_remote=True, is_supervised=is_supervised)
     with contextlib.nullcontext() if is_initializer else witness.watch_task((job, number)):
         yield watch_call
 

@@ -14,18 +14,21 @@ from typing import Final
 
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
-from swarm.dropin.guest.local_recorder import LocalRecorder
+from swarm.dropin.guest.local_recorder import LocalRecorder, is_user_path
 from swarm.dropin.guest.unnamed_outputs import OutputSearch
 from swarm.dropin.resuming.records import (
     Begun,
     Found,
     Identity,
-    JournalWriter,
+    Opened,
     Record,
     Returned,
     TaskKey,
     Witnessed,
+    observe,
+    open_writer,
 )
+from swarm.functions.file_events import READING, Operation
 from swarm.functions.wrappers import watch_method
 from swarm.process.open_files import has_unnamed_shared_memory
 from swarm.process.platform import count_stored_bytes, count_written_bytes
@@ -54,18 +57,27 @@ class Witness:
         is_resumed: Record everything, however long that takes.
         is_remote: The calls run in place on another machine, whose worker relays their output. Everything is recorded,
             because the caller must look up each written file again.
+        is_supervised: The supervisor reports their files, so no function needs a wrapper.
 
     Attributes:
         budget: Once it is spent, only appends are noted, and no further task can be reused.
         written: The files that the last task has written.
     """
 
-    def __init__(self, journal: bytes, started_ns: int, is_resumed: bool = False, *, is_remote: bool = False) -> None:
+    def __init__(
+        self,
+        journal: bytes,
+        started_ns: int,
+        is_resumed: bool = False,
+        *,
+        is_remote: bool = False,
+        is_supervised: bool = False,
+    ) -> None:
         self.budget: Final = Budget(math.inf if is_resumed or is_remote else _FREE_S)
         self.written: list[bytes] = []
         self._is_remote: Final = is_remote
-        self._journal: Final = JournalWriter(journal)
-        self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append)
+        self._journal: Final = open_writer(journal)
+        self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append, is_supervised=is_supervised)
         self._task: TaskKey | None = None
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
@@ -216,8 +228,18 @@ def _count_mapped_bytes() -> float:
 
 
 @functools.cache
-def get_witness(journal: bytes, started_ns: int, is_resumed: bool, *, is_remote: bool = False) -> Witness:
-    return Witness(journal, started_ns, is_resumed, is_remote=is_remote)
+def get_witness(journal: bytes, started_ns: int, is_resumed: bool, **options: bool) -> Witness:
+    return Witness(journal, started_ns, is_resumed, **options)
+
+
+def announce_use(journal: bytes, task: TaskKey | None, operation: Operation, file: str) -> Identity | None:
+    """Return the version of an input, or record an output before its call can be lost. The supervisor runs this."""
+    path = os.fsencode(file)
+    if operation in READING:
+        return observe("directory" if operation is Operation.LIST else "file", path, math.inf)
+    if task is not None and is_user_path(file):
+        open_writer(journal).append(Opened(task, path, operation is Operation.APPEND))
+    return None
 
 
 def run_witnessed(witness: tuple[bytes, int, bool], initializer: Callable[..., object], *args: object) -> None:

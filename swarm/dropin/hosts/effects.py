@@ -5,7 +5,6 @@ They serve ``--resume``, and name the files that a lost call has left, and those
 
 from __future__ import annotations
 
-import functools
 import os
 from collections.abc import Callable
 from typing import Final
@@ -17,10 +16,10 @@ from swarm.dropin.resuming.records import (
     LENGTH_BYTES,
     Begun,
     Digested,
-    JournalWriter,
     Opened,
     TaskKey,
     Witnessed,
+    open_writer,
 )
 from swarm.formatting.paths import show_path
 from swarm.process.file_caches import refresh_paths
@@ -29,7 +28,6 @@ __all__: list[str] = []
 
 #: A host cannot add other records to the journal, because those have pickles.
 _RECORDS: Final = msgspec.msgpack.Decoder(Begun | Digested | Opened | Witnessed)
-_open_journal: Final = functools.cache(JournalWriter)
 
 
 class Effects:
@@ -68,4 +66,4 @@ class Effects:
         elif isinstance(record, Witnessed):
             refresh_paths({*self._unfinished.pop(record.task, ()), *record.written})
         if (journal := self._get_journal()) is not None:
-            _open_journal(os.fsencode(journal)).append(record)
+            open_writer(os.fsencode(journal)).append(record)

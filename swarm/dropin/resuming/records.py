@@ -6,6 +6,7 @@ A call's ID and an event's position are *serials*: they increase, and their high
 from __future__ import annotations
 
 import contextlib
+import functools
 import glob
 import hashlib
 import itertools
@@ -343,3 +344,6 @@ class JournalWriter:
             return self._status is not None and os.path.samestat(self._status, os.fstat(self._descriptor))
         except OSError:
             return False
+
+
+open_writer: Final = functools.cache(JournalWriter)

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.environment import Clearance, Kind, Supervision
-from swarm.functions.supervisor.files import Uses
+from swarm.functions.supervisor.files import Listener, Uses
 from swarm.functions.supervisor.memory import REQUEST_PREFIX, STOP_SIGNAL, Memory, Role
 from swarm.functions.supervisor.record import Finding
 from swarm.functions.supervisor.server import Server
@@ -88,6 +88,9 @@ class Supervisor:
 
     def begin_task(self, clearance: Clearance | None) -> None:
         _send("begin_task", msgspec.to_builtins(clearance))
+
+    def set_listener(self, listener: Listener) -> None:
+        _send("set_listener", pickle.dumps(listener).hex())
 
     def set_temporary(self, directory: str) -> None:
         _send("set_temporary", directory)

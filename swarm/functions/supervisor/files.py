@@ -7,8 +7,8 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Collection, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Final, NamedTuple
 
 from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_uses import MEMBERS
@@ -31,6 +31,8 @@ _SYSTEM: Final = ("/bin/", "/usr/", f"{sys.base_prefix}/")
 _SHARED_LIBRARY: Final = re.compile(r"\.so(\.\d+)*$")
 #: These fail if the path exists.
 _EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY})
+#: The supervisor calls this before a call's first operation of each kind on a path. It returns the path's version.
+Listener = Callable[[Operation, str], Any]
 
 
 class Event(NamedTuple):
@@ -54,11 +56,13 @@ class Uses(NamedTuple):
 
     Attributes:
         stray: An absolute path that it could not use, because the shared files are below a prefix.
+        versions: What the ``Listener`` has returned before each operation.
     """
 
     operations: list[tuple[Operation, str]]
     is_complete: bool
     stray: str | None
+    versions: dict[tuple[Operation, str], Any]
 
 
 class _Created(NamedTuple):
@@ -71,10 +75,13 @@ class Files:
 
     Attributes:
         watched: The user's files that guarded imports have opened, and to which they must not write.
+        listener: That of the journal, which also needs the scratch files and the host's own.
     """
 
     def __init__(self, surroundings: Surroundings, record: Record) -> None:
         self.watched: Final[set[str]] = set()
+        self.listener: Listener | None = None
+        self._versions: dict[tuple[Operation, str], Any] = {}
         self._surroundings: Final = surroundings
         self._record: Final = record
         self._uses: Final[dict[tuple[Operation, str], None]] = {}
@@ -103,9 +110,14 @@ class Files:
             self._note_shared(event)
         elif not self._is_ignored(event):
             self._note_unshared(event, zone)
+        if self.listener is not None and not event.is_library:
+            self._announce(event, zone, self.listener)
 
     def take_uses(self) -> Uses:
-        uses = Uses(list(self._uses), len(self._uses) < _MAX_PATHS and not self._has_strayed, self._stray)
+        uses = Uses(
+            list(self._uses), len(self._uses) < _MAX_PATHS and not self._has_strayed, self._stray, self._versions
+        )
+        self._versions = {}
         self._uses.clear()
         self._stray = None
         return uses
@@ -125,6 +137,17 @@ class Files:
         self._lasting.clear()
         self._missed.clear()
         return findings
+
+    def _announce(self, event: Event, zone: Zone, listener: Listener) -> None:
+        use = event.operation, event.path
+        if use in self._versions or len(self._uses) >= _MAX_PATHS or self._record.state.is_importing:
+            return
+        is_read = event.operation in READING
+        if zone is Zone.HOST and is_read and not self._surroundings.is_hosts_data(event.path):
+            return
+        if zone is Zone.SHARED or not self._surroundings.is_cache(event.path):
+            self._uses[use] = None
+            self._versions[use] = listener(*use)
 
     def _is_ignored(self, event: Event) -> bool:
         """Return whether an event concerns a scratch file, or a library's search for its own things."""

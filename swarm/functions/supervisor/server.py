@@ -72,6 +72,9 @@ class Server:
         self._resolve_directory.cache_clear()
         self._record.begin_task(msgspec.convert(clearance, Clearance | None))
 
+    def set_listener(self, pickled: str) -> None:
+        self._files.listener = pickle.loads(bytes.fromhex(pickled))  # noqa: S301 -- this is a fork of its sender
+
     def set_temporary(self, directory: str) -> None:
         self._surroundings.temporary = os.path.realpath(directory)
 
