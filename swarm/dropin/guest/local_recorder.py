@@ -262,7 +262,7 @@ class LocalRecorder(FileRecorder):
     def _on_conversion(self, filename: Any) -> None:
         super()._on_conversion(filename)
         for frame in itertools.takewhile(lambda frame: get_package(frame) == "h5py", iter_frames()):
-            if frame.f_locals.get("mode", "r") != "r":
+            if frame.f_locals.get("mode", "r") != "r" and not frame.f_locals.get("driver"):  # some write several files
                 self._measured.add(self._resolve(_locate(filename)))
                 self.writes.watch_hdf5()
 

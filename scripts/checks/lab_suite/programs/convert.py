@@ -16,8 +16,8 @@ from PIL import Image
 SUFFIXES = {"open": "txt", "Pillow": "png", "h5py": "h5", "subprocess": "txt"}
 
 
-def create(way, number, value):
-    path = f"data/{number}.{SUFFIXES[way]}"
+def create(way, number, value, directory="data"):
+    path = f"{directory}/{number}.{SUFFIXES[way]}"
     if value is None:
         Path(path).write_text("damaged")
     elif way == "Pillow":
@@ -47,12 +47,13 @@ def convert(way, number):
     except (OSError, ValueError):
         value = None
     Path(f"results/{number}.txt").write_text(str(value))
+    create(way, number, value, "results/copies")
     return value, os.urandom(8).hex()
 
 
 if __name__ == "__main__":
     way, *assignments = sys.argv[1:]
-    for directory in ("data", "results"):
+    for directory in ("data", "results/copies"):
         os.makedirs(directory, exist_ok=True)
     for assignment in assignments:
         number, _, value = assignment.partition("=")
