@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
+from pathlib import PosixPath, PurePosixPath
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -60,7 +61,7 @@ def format_call(spec: Mapping[str, Any]) -> str | None:
 
 
 def summarize_arguments(args: Any, kwargs: Any) -> str:
-    """Return ``Call.summary`` for a call's arguments. None of their methods runs."""
+    """Return ``Call.summary`` for a call's arguments. None of the program's code runs."""
     text = "…"
     if type(args) in (list, tuple) and type(kwargs) is dict:
         parts = list(map(_format_object, args[:MAX_CALL_CHARS]))
@@ -71,6 +72,9 @@ def summarize_arguments(args: Any, kwargs: Any) -> str:
 
 def _format_object(value: Any) -> str:
     kind = type(value)
+    if kind in (PosixPath, PurePosixPath):  # the end of a path tells calls apart
+        text = str(value)
+        return repr(text if len(text) <= _MAX_VALUE_CHARS else f"…{text[1 - _MAX_VALUE_CHARS :]}")
     if kind in SCALAR_TYPES:
         return _format_value(value, 0)
     if kind in (list, tuple) and len(value) <= _MAX_ITEMS and SCALAR_TYPES.issuperset(map(type, value)):

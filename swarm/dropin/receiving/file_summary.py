@@ -90,6 +90,9 @@ class Summary:
     def has_missing_outputs(self) -> bool:
         return bool(self._lines[Section.UNSHARED] or self._lines[Section.REFUSED])
 
+    def has_advised(self, option: str) -> bool:
+        return any(f"{option} " in remedy for remedy in self._remedies.values())
+
     def add_replaced(self, paths: Iterable[str]) -> None:
         self.add(Section.TRACKED, dict.fromkeys(filter(_is_tracked, paths)))
         if _is_interactive() and (self._kept.replaced_count or self._kept.set_aside_count):
@@ -102,7 +105,7 @@ class Summary:
         for section, lines in self._lines.items():
             if lines:
                 parts.append(format_list(f"{section}:", sorted(lines.values()), MAX_LISTED))
-            if remedy := self._remedies.get(section):
+            if (remedy := self._remedies.get(section)) and remedy not in parts:
                 parts.append(remedy)
         if any(len(lines) > MAX_LISTED for lines in self._lines.values()):
             parts.append(self._refer_to_list())

@@ -267,6 +267,8 @@ def _summarize(pid: int) -> None:
         options = []
         for path, kinds in sorted(NOTICES.suggested_paths.items()):
             options.append(f"--read {path}" if kinds == {Kind.PATH} else f"--files {path}")
+        if all(map(_program.summary.has_advised, options)):
+            return
         NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {' '.join(options)}")
 
 

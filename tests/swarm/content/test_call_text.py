@@ -3,11 +3,12 @@
 import base64
 import datetime
 import sys
+from pathlib import Path
 
 import numpy as np
 import pytest
 
-from swarm.content.call_text import MAX_CALL_CHARS, format_call
+from swarm.content.call_text import MAX_CALL_CHARS, format_call, summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.cid import raw_cid
 from swarm.content.serialization.codec import Codec, Encoding
@@ -79,3 +80,8 @@ def test_invalid_arguments_are_reported(arguments, is_base64):
 
 def test_other_spec_is_not_a_call():
     assert format_call({"function": 3}) is None
+
+
+def test_a_path_is_shown_by_its_end():
+    assert summarize_arguments([Path("data/1.csv")], {}) == "('data/1.csv')"
+    assert summarize_arguments([Path("long" * 50, "2.csv")], {}).endswith("long/2.csv')")
