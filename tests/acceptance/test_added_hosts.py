@@ -48,7 +48,7 @@ def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(tmp_path)
         assert "/var/tmp/task-swarm-workers-" in listing
 
         removal = caller.manage_hosts("remove", "lab1")
-        assert removal.returncode == 0, removal.stderr
+        assert (removal.returncode, removal.stderr) == (0, "")
         assert not host.run("find", "/home/user", "/tmp", "/var/tmp", "-type", "f").stdout
 
         removed = run(caller, *arguments)

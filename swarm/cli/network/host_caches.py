@@ -66,6 +66,7 @@ async def _run_script(place: Place, script: str, login_limit_s: float | None) ->
         raise HostError(str(exc) or next(reversed(shell.errors), "its command has ended")) from None
     finally:
         await shell.close()
+        await shell.release()
     if status:
         raise HostError(output.rpartition("\n")[2])
     return output

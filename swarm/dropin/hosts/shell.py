@@ -177,6 +177,12 @@ class Shell:
                 await asyncio.wait_for(self._process.wait(), _EXIT_S)
         self._error_reader.cancel()
 
+    async def release(self) -> None:
+        """Follow ``close`` if the event loop is about to end. An open pipe would then print a traceback."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._process.wait(), _EXIT_S)
+        self._process._transport.close()  # type: ignore[attr-defined]  # ControlPersist may hold its stderr
+
     async def wait_for_errors(self) -> None:
         """Let a command that is ending finish its last messages."""
         await asyncio.wait([self._error_reader], timeout=_EXIT_S)

@@ -224,6 +224,16 @@ def join(fleet: Fleet, name: str, *, free: int = 8, gossip: bool = True) -> Work
     return ref
 
 
+def test_a_worker_cannot_claim_a_label_that_is_reserved_for_others(fleet: Fleet) -> None:
+    fleet.reserved_labels["added"] = {"alice"}
+    workers = [fleet.get_or_create(WorkerRef(name, "one"), name) for name in ("alice", "bob")]
+
+    for worker in workers:
+        fleet.record_hello(worker, Hello(version="1", kinds={"noop": "1"}, labels=("added", "gpu")))
+
+    assert [worker.facts.labels for worker in workers] == [{"added", "gpu"}, {"gpu"}]
+
+
 def test_a_worker_is_offline_after_thirty_seconds_of_silence(fleet: Fleet, clock: Clock) -> None:
     worker = fleet.get(join(fleet, "alice"))
     assert worker is not None
