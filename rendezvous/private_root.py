@@ -24,6 +24,7 @@ from rendezvous.ledger.jobs.open_jobs import CloseJob
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import Cancel
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.private_files import FileRoutes
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import OPERATOR, is_worker, new_trusted_invite
 from swarm.dropin.hosts.agent import ROOT_URL
@@ -197,6 +198,7 @@ def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> we
     app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
     app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)
     app.router.add_get("/archives/{name}", send_archive, allow_head=False)
+    FileRoutes(server, hub, added.has_sent).add_to(app)
     app.middlewares.extend([identify_host, pace_inputs])
     return app
 

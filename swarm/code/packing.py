@@ -101,7 +101,9 @@ class Project:
             is_data = path.suffix != ".py" and find_root(str(file), layout.shared)  # it may change
             if is_own and not is_data and str(file).endswith(f"/{path}") and is_reproducible(str(file)):
                 code.setdefault(str(file.parents[len(path.parts) - 1]), []).append(str(path))
-        code = {root: names for root, names in code.items() if names or find_root(root, layout.shared)}
+        code = {
+            root: names for root, names in code.items() if names or find_root(root, (*layout.shared, *layout.offered))
+        }
         layout = msgspec.structs.replace(layout, code=code)
         return attrs.evolve(self, layout=layout) if all(map(is_reproducible, layout.list_paths())) else self
 

@@ -108,6 +108,9 @@ class Kind(enum.StrEnum):
     HOST_OUTPUT = "host_output"
     #: A temporary file that a call has left outside a sandbox.
     SCRATCH = "scratch"
+    #: A path that the caller does not send to an added host, and one that has not arrived, each with the reason.
+    REFUSED = "refused"
+    UNFETCHED = "unfetched"
 
 
 #: A kind and a name. Later releases may add kinds.

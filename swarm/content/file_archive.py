@@ -56,6 +56,8 @@ class Action(enum.IntEnum):
     UNSUPPORTED = 4
     #: The content has the paths of outputs that stay on the worker, separated by null bytes.
     UNSHARED = 5
+    #: The content has the versions of the fetched files that the task has used (``swarm.content.offered_files.Seen``).
+    SEEN = 6
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

@@ -17,12 +17,16 @@ from swarm.errors import MalformedInput
 __all__: list[str] = []
 
 LAYOUT_FILE: Final = "layout.json"
+#: The worker's socket beside that, if the process may fetch the caller's files.
+SOCKET_FILE: Final = "files"
 #: A worker has this label if it can reproduce a layout.
 LAYOUT_LABEL: Final = "sandbox:files"
 #: In a sandbox: the layers of its root directory. The upper one has what was written, and exists only with an overlay.
 CODE_LAYER: Final = "/.swarm/code"
 SNAPSHOT_LAYER: Final = "/.swarm/snapshot"
 UPPER_LAYER: Final = "/.swarm/upper"
+#: A process that fetches its files keeps the caller's versions here while its calls change them.
+ORIGINALS_LAYER: Final = "/.swarm/originals"
 #: Without a sandbox, this variable may name a directory that stands for the root, and has links to the lower layers.
 PREFIX_VARIABLE: Final = "SWARM_LAYOUT_PREFIX"
 #: A sandbox needs these directories for itself.
@@ -57,6 +61,8 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     code: dict[str, list[str]] = {}
     #: All of ``sys.path``, for the user's own hosts.
     search_path: tuple[str, ...] = ()
+    #: Added hosts may fetch files. These paths are the caller's even if they are hidden, or if the host has them too.
+    offered: tuple[str, ...] = ()
 
     def list_code_files(self) -> list[str]:
         return [os.path.join(root, name) for root, names in self.code.items() for name in names]

@@ -14,7 +14,7 @@ __all__: list[str] = []
 
 #: A host's process finds its key here.
 KEY_VARIABLE: Final = "SWARM_RESULT_KEY"
-_SIGNATURE_BYTES: Final = 32
+SIGNATURE_BYTES: Final = 32
 
 
 def sign_pickle(data: bytes, key: str) -> bytes:
@@ -24,7 +24,7 @@ def sign_pickle(data: bytes, key: str) -> bytes:
 
 def is_signed_pickle(data: bytes, keys: Iterable[str]) -> bool:
     for key in filter(None, keys):
-        expected = hmac.digest(key.encode(), memoryview(data)[:-_SIGNATURE_BYTES], "sha256")
-        if hmac.compare_digest(expected, data[-_SIGNATURE_BYTES:]):
+        expected = hmac.digest(key.encode(), memoryview(data)[:-SIGNATURE_BYTES], "sha256")
+        if hmac.compare_digest(expected, data[-SIGNATURE_BYTES:]):
             return True
     return False

@@ -8,6 +8,7 @@ import functools
 import math
 import sys
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError, Future
 from typing import TYPE_CHECKING, Any, Final
@@ -267,6 +268,7 @@ class Call:
         shared: Its chunk, if that shares objects.
         offset: Its index in its chunk.
         reductions: Those of its ``original``.
+        submitted_ns: It must see the files that were written before this time.
     """
 
     context: Context
@@ -292,6 +294,7 @@ class Call:
     shared: SharedChunk | None = None
     offset: int = 0
     reductions: Reductions | None = None
+    submitted_ns: int = attrs.field(factory=time.monotonic_ns)
 
     @property
     def is_prepared(self) -> bool:

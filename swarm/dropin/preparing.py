@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk, add_cause
+from swarm.dropin.files.arguments import count_paths
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
 from swarm.dropin.keys.fingerprints import list_dependencies
@@ -121,6 +122,8 @@ class Preparer:
                 context, size_bytes = self._keep(invocation, parts, series, is_full=is_full)
             else:
                 context, size_bytes = self._send(sender, invocation, parts, data, series, is_full=is_full)
+            if self._pool.options.places:
+                count_paths(invocation)
             held_bytes += len(data) + size_bytes
             call = Call(
                 context,

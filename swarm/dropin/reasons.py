@@ -208,6 +208,12 @@ LISTED_DIRECTORY: Final = Obstacle(
 WITHHELD_FILE: Final = Obstacle(
     Kind.PATH, "it looked for a file that is not sent with its directory:\n  {0}", "To send it, add --read {0}"
 )
+PRIVATE_FILE: Final = Obstacle(
+    Kind.REFUSED,
+    "it needs a file that added hosts do not get:\n\t{}",
+    "To send it, name it with --read, and name the program's other paths with --read or --files.",
+)
+UNFETCHED_FILE: Final = Obstacle(Kind.UNFETCHED, "a file did not reach its host:\n\t{}")
 EARLIER_GAP: Final = Obstacle(None, "it may use what an earlier call with a gap has left in its process")
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK

@@ -190,6 +190,8 @@ class Recorder:
     def _select_valid(self, call: Call, attempts: Sequence[Attempt]) -> list[Attempt]:
         """Return the attempts whose files and packages are unchanged, the latest first."""
         with LOCK:
+            if self._position is None:
+                self.runs.history.check_appends(call.id)
             changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
             _program.valid += bool(valid)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import functools
 import json
@@ -20,7 +19,7 @@ from typing import Any, Final, NoReturn
 
 import swarm
 from swarm._compat.importer import MovedLoader
-from swarm.content.layout import PREFIX_VARIABLE, read_layout
+from swarm.content.layout import PREFIX_VARIABLE, SOCKET_FILE, read_layout
 from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
@@ -93,17 +92,33 @@ def install_observer(directory: Path, *, is_drop_in: bool) -> Reporter:
     return observer
 
 
-def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
-    if is_drop_in and sys.platform == "linux":
-        with contextlib.suppress(ImportError):  # Python may have been built without ctypes
-            from swarm.functions.supervised import SupervisedObserver
-            from swarm.functions.supervisor.client import can_supervise
+@functools.cache
+def _can_supervise() -> bool:
+    if sys.platform != "linux":
+        return False
+    try:
+        from swarm.functions.supervisor.client import can_supervise
+    except ImportError:  # Python may have been built without ctypes
+        return False
+    return can_supervise()
 
-            if can_supervise():
-                return SupervisedObserver
+
+def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
+    if is_drop_in and _can_supervise():
+        from swarm.functions.supervised import SupervisedObserver
+
+        return SupervisedObserver
     from swarm.functions.observer import Observer
 
     return Observer
+
+
+def _choose_view(directory: Path) -> type[View]:
+    if (directory / SOCKET_FILE).exists() and _can_supervise():
+        from swarm.functions.fetching.view import FetchingView
+
+        return FetchingView
+    return View
 
 
 def enter_bundle(directory: Path) -> None:
@@ -116,7 +131,7 @@ def enter_bundle(directory: Path) -> None:
         _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))
     elif layout is not None:
         prefix = os.environ.pop(PREFIX_VARIABLE, "")
-        _views.append(View(layout, prefix and os.path.realpath(prefix)))
+        _views.append(_choose_view(directory)(layout, prefix and os.path.realpath(prefix)))
         sys.path[:0] = _views[0].layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
         os.replace = posix.replace = _move_across_layers(os.replace)

@@ -33,7 +33,6 @@ from swarm.content.environment import (
     Kind,
     stamp_variable,
 )
-from swarm.content.layout import find_root
 from swarm.functions.file_events import Operation
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace
@@ -60,7 +59,7 @@ _MAX_SEEN: Final = 10_000
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
     | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING, Kind.SYSTEM_PROGRAM}
-    | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.UNOBSERVED}
+    | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.REFUSED, Kind.UNFETCHED, Kind.UNOBSERVED}
 )
 _ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
@@ -279,7 +278,7 @@ class Reporter(CallWatcher, abc.ABC):
         """Return whether the caller has shared a path. It has then named the files that stay behind."""
         if self._in_place is not None:
             return self._in_place.is_shared(path)
-        return self._view is not None and bool(find_root(self._view.layout.resolve(path), self._view.layout.shared))
+        return self._view is not None and bool(self._view.recorder.is_shared(self._view.layout.resolve(path)))
 
     def _shorten(self, path: str) -> str:
         """Return the form of an absolute path in a report."""

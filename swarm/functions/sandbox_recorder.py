@@ -85,6 +85,7 @@ class SandboxRecorder(FileRecorder):
         super().__init__()
         self._layout: Final = layout
         self._prefix: Final = prefix
+        self.is_shared: Callable[[str], object] = lambda path: find_root(path, layout.shared)
         self._is_complete = bool(layout.shared)
         self._needs_watcher = False
         self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
@@ -273,7 +274,7 @@ class SandboxRecorder(FileRecorder):
     def _find_path(self, file: str, *, is_opened: bool = True) -> str | None:
         with contextlib.suppress(OSError, ValueError):  # the working directory is gone, or no file can have that name
             path = self._layout.resolve(file)
-            if find_root(path, self._layout.shared) and b"/__pycache__" not in os.fsencode(path):
+            if self.is_shared(path) and b"/__pycache__" not in os.fsencode(path):
                 return path
         return None
 

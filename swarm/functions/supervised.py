@@ -19,8 +19,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from swarm.content.environment import EARLIER_CALL, Clearance, EnvironmentReport, Kind, Supervision
+from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
+from swarm.functions.guest import get_result_key
 from swarm.functions.in_place import InPlace, refuse_import
 from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.functions.supervisor.client import Supervisor
@@ -77,6 +79,8 @@ class SupervisedObserver(Reporter):
             return
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
+        if isinstance(self._view, FetchingView):
+            self._view.attach(self._supervisor, self._surroundings.is_shared)
         for owner, name in _CODE_SEARCHES:
             self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
         self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
@@ -143,6 +147,8 @@ class SupervisedObserver(Reporter):
         self.start()  # the task may have failed before it ran
         self._call = 0
         report = super().report(has_failed=has_failed, returned=returned)
+        if isinstance(self._view, FetchingView):
+            self._view.report_versions(report.uses, get_result_key())
         own = {encode_observation(*one): call for one, call in self._first_calls.items()}
         self._first_calls.clear()
         supervision = self._supervision

@@ -8,7 +8,7 @@ import posix  # the observer has wrapped the functions of os
 import re
 import sys
 import tempfile
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -32,11 +32,13 @@ class UnsharedFiles:
     """
 
     def __init__(self, layout: Layout, upper: str, top: str = "") -> None:
+        #: Returns whether a path is one of the caller's, whose changes the view returns.
+        self.is_fetched: Callable[[str], bool] = lambda _: False
         self._top: Final = top
         self._layout: Final = layout
         self._upper: Final = upper
         self._temporary: Final = os.environ["TMPDIR"]
-        self._skipped: Final = {*RESERVED_PATHS, *layout.shared, *read_mounts()}
+        self._skipped: Final = {*(top + path for path in RESERVED_PATHS), *layout.shared, *read_mounts()}
         self._stamps: Final[dict[str, tuple[int, ...]]] = {}
         self._outputs: Final[set[str]] = set()
         self.discard_changes()
@@ -94,7 +96,7 @@ class UnsharedFiles:
             directory = pending.pop()
             for entry in _list_directory(self._upper + directory or "/"):
                 path = f"{directory}/{entry.name}"
-                if path in self._skipped or entry.name == "__pycache__":
+                if self._is_skipped(path) or entry.name == "__pycache__":
                     continue
                 is_setting = directory == self._layout.home and entry.name.startswith(".") and entry.is_file()
                 if not with_scratch and (is_setting or self._is_scratch(path, scratch)):
@@ -104,6 +106,11 @@ class UnsharedFiles:
                 elif path not in known and (entry.is_file(follow_symlinks=False) or entry.is_symlink()):
                     with contextlib.suppress(OSError):  # another thread has deleted it
                         yield path, posix.lstat(entry.path, dir_fd=UNOBSERVED)
+
+    def _is_skipped(self, path: str) -> bool:
+        if self.is_fetched(path):  # hidden files in the home, and temporary files, are the host's own
+            return not any(find_root(own, [path]) for own in (self._layout.home, self._temporary))
+        return path in self._skipped
 
     def _is_scratch(self, path: str, named: Collection[str | None]) -> bool:
         if path in named or self._layout.is_cache(path) or self._belongs_to_library(path):

@@ -47,7 +47,6 @@ from swarm.functions.unshared import UnsharedFiles
 
 __all__: list[str] = []
 
-_LOWER_LAYERS: Final = (CODE_LAYER, SNAPSHOT_LAYER)
 #: The upper layer is listed after every call, so a process is replaced once that has so many entries.
 _MAX_UPPER_ENTRIES: Final = 1500
 _MAX_REPORTED: Final = 100
@@ -72,10 +71,13 @@ class View:
         on_first_import: Called once, when those have been imported, and before any call.
     """
 
+    is_fetching = False
+    _lower_layers: tuple[str, ...] = (CODE_LAYER, SNAPSHOT_LAYER)
+
     def __init__(self, layout: Layout, prefix: str = "") -> None:
         self.layout: Final = layout.relocate(prefix)
         self.prefix: Final = prefix
-        self._layers: Final = [os.path.realpath(prefix + layer) for layer in _LOWER_LAYERS]
+        self._layers: Final = [os.path.realpath(prefix + layer) for layer in self._lower_layers]
         self.is_importing = False
         self.on_first_import: Callable[[], None] | None = None
         #: The directory below which everything appears that this process writes.
@@ -108,6 +110,9 @@ class View:
             self.recorder.install()
         if self.layout.shared and self.prefix:
             sys.addaudithook(self._audit)
+
+    def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
+        """Note when a task's calls were submitted, and their pickled arguments. Only fetching needs those."""
 
     def update(self, updates: Sequence[bytes | Path]) -> None:
         """Show the snapshot with these updates."""
@@ -238,10 +243,13 @@ class View:
                 moved.add((old.entry.size_bytes, old.entry.modified_ns))
         return moved
 
+    def _copy_layers(self) -> None:
+        for layer in filter(os.path.isdir, self._layers):
+            _copy_layer(layer, self.prefix)
+
     def _lay_out(self) -> None:
         if not self._upper:
-            for layer in filter(os.path.isdir, self._layers):
-                _copy_layer(layer, self.prefix)
+            self._copy_layers()
         for link, target in self.layout.links.items():
             os.makedirs(os.path.dirname(link), exist_ok=True)
             if not os.path.lexists(link):
@@ -396,6 +404,8 @@ def _describe_append(old: Stored | None, new: Stored, access: Access) -> Stored 
     old_bytes = 0 if old is None else old.entry.size_bytes
     if new.entry.size_bytes < old_bytes:
         return None
+    if old is not None and old.entry.mode != new.entry.mode:  # the caller would only append
+        return None
     entry = replace(
         new.entry, action=Action.APPEND, size_bytes=new.entry.size_bytes - old_bytes, old_size_bytes=old_bytes
     )
@@ -424,6 +434,8 @@ def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
             shutil.rmtree(path)
         else:
             os.unlink(path)
+    elif present is not None and present.entry.action is Action.FILE and posix.lstat(path).st_nlink > 1:
+        os.unlink(path)  # a call has made it a link to another file
     if wanted is not None and wanted.entry.action is Action.DIRECTORY:
         os.makedirs(path, exist_ok=True)
     elif wanted is not None and wanted.entry.action is Action.FILE:

@@ -57,6 +57,7 @@ class Bundle:
 
     Attributes:
         ref: The version for new calls.
+        labels: Further labels that they require.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Bundle:
         notices: Notices,
         prepare: Callable[[Project], Project] = lambda project: project,
     ) -> None:
+        self.labels: tuple[str, ...] = ()
         self._prepare: Final = prepare
         self._function = function
         self.project: Final = project
@@ -90,7 +92,8 @@ class Bundle:
         ref = self.ref
         project = self._versions[ref]
         if project.installation is not None:
-            labels = tuple(dict.fromkeys((*labels, project.installation.machine.label)))
+            labels += (project.installation.machine.label,)
+        labels = tuple(dict.fromkeys((*labels, *self.labels)))
         return msgspec.structs.replace(code, bundle=ref, installed=project.archive), labels
 
     def get_project(self, version: ContentRef) -> Project:

@@ -45,6 +45,7 @@ _SHARED_MAPPING: Final = re.compile(rb" rw-s [^/\n]*(/.*)")
 _MACOS_PATH_BYTES: Final = 1024
 #: A recorder of files replaces the functions in modules' namespaces with slower wrappers, but not this one.
 _open_for_reading: Final = functools.partial(os.open, flags=os.O_RDONLY)
+_IMPORTED_NS: Final = time.time_ns()
 
 
 def boottime() -> float:
@@ -55,6 +56,16 @@ def boottime() -> float:
     """
     # On macOS, CLOCK_MONOTONIC keeps running during sleep.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+@functools.cache
+def read_start_time_ns() -> int:
+    """Return the Unix time at which this process started, or a little less. Elsewhere than on Linux, it is a guess."""
+    try:
+        ticks = int(Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[19])
+    except OSError:
+        return _IMPORTED_NS
+    return time.time_ns() - int((boottime() - ticks / os.sysconf("SC_CLK_TCK")) * 1e9)
 
 
 def identify_boot() -> str:

@@ -365,6 +365,8 @@ async def work(
         limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
         nursery.start_soon(limiter.run)
         if settings.runs_sent_code:
+            from swarm.worker.code.fetching import Fetcher
+
             cast("CodeExecutor", means.executors[CODE_KIND]).start(
                 input_cache,
                 machine.withdraw_label,
@@ -374,6 +376,7 @@ async def work(
                 on_received=counters.add_downloaded,
                 start_soon=nursery.start_soon,
                 preparations=preparations,
+                fetcher=Fetcher(api, input_cache, lambda: p2p.peer, nursery.start_soon),
             )
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import functools
 import itertools
+import os
 from collections.abc import Iterator
 from pathlib import PurePath
 from types import BuiltinFunctionType, FunctionType
@@ -15,6 +18,17 @@ __all__: list[str] = []
 
 _MAX_ARGUMENTS: Final = 100
 _PLAIN: Final = frozenset({bool, float, int, type(None), BuiltinFunctionType, FunctionType})
+_MAX_COUNTED: Final = 200_000
+
+#: The number of calls that have named each path, in a program that has hosts.
+NAMED_PATHS: Final[collections.Counter[str]] = collections.Counter()
+
+
+def count_paths(arguments: object) -> None:
+    with contextlib.suppress(OSError):  # the working directory is gone
+        for path in {os.path.abspath(text) for text in iter_paths(arguments) if "." in text or "/" in text}:
+            if len(NAMED_PATHS) < _MAX_COUNTED or path in NAMED_PATHS:
+                NAMED_PATHS[path] += 1
 
 
 def iter_paths(arguments: object) -> Iterator[str]:

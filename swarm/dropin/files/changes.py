@@ -30,8 +30,16 @@ from swarm.content.file_archive import (
     read_file,
 )
 from swarm.content.layout import Layout, find_root
+from swarm.dropin.files.arguments import NAMED_PATHS
 from swarm.dropin.files.kept import KeptFiles
-from swarm.dropin.files.returned_paths import EXECUTABLE, READ_ONLY, check_returned, is_program, is_read_only
+from swarm.dropin.files.returned_paths import (
+    EXECUTABLE,
+    NOT_OFFERED,
+    READ_ONLY,
+    check_returned,
+    is_program,
+    is_read_only,
+)
 from swarm.dropin.files.writing import (
     STAGING_PREFIX,
     Conflict,
@@ -111,6 +119,7 @@ class Changes:
         self.replaced: Final[list[str]] = []
         self.doubts: Final[dict[Doubt, str]] = {}
         self._layout: Final = layout
+        self._is_added: Final = bool(layout.offered)
         self._kept: Final = kept
         self._written: Final = written
         self._all: Final = changes
@@ -138,11 +147,12 @@ class Changes:
         return None
 
     def find_updated(self) -> str | None:
-        """Return a file that the call has both read and replaced."""
-        entries = (change.entry for change in self.allowed)
-        return next(
-            (one.path for one in entries if one.action is Action.FILE and one.was_read and one.old_digest), None
-        )
+        """Return a file that the call has both read and replaced, unless it is an added host's call's own input."""
+        for entry in (change.entry for change in self.allowed):
+            is_updated = entry.action is Action.FILE and entry.was_read and entry.old_digest
+            if is_updated and not (self._is_added and NAMED_PATHS[entry.path] == 1):
+                return entry.path
+        return None
 
     def find_conflict(self) -> str | None:
         for change in self.allowed:
@@ -196,15 +206,15 @@ class Changes:
             raise MalformedInput(f"{path!r:.200} is not shared")
         is_parent = any(find_root(named, [path]) for named in self._layout.writable)
         if is_read_only(path, self._layout) and not (is_parent and change.entry.action is Action.DIRECTORY):
-            return READ_ONLY
-        reason = check_returned(path, root, is_from_call=self._is_from_call(path))
+            return NOT_OFFERED if self._is_added else READ_ONLY
+        reason = check_returned(path, root, is_from_call=self._is_from_call(path), allows_code=self._is_added)
         if (
             reason == EXECUTABLE
             and change.entry.action is Action.FILE
             and digest_file(path) == digest_pieces(change.read())
         ):
             reason = check_returned(path, root, is_from_call=True)  # a repeated or reused call has written it again
-        return reason or _check_kind(change)
+        return reason or _check_kind(change, allows_code=self._is_added)
 
     def _is_from_call(self, path: str) -> bool:
         present = find_entry(path) if path in self._written else None
@@ -373,7 +383,7 @@ class Changes:
         original = path if present is not None else self._find_source(change)
         digest = hashlib.sha256()
         staged = stage(path, _add_to_digest(content, digest.update), cleanup, is_private=original is not None)
-        if not set_attributes(staged, change.entry, original):
+        if not set_attributes(staged, change.entry, original, allows_code=self._is_added):
             self.doubts[Doubt.ACCESS] = path
         return _Staged(staged, path, digest.digest(), is_new=present is None)
 
@@ -421,17 +431,18 @@ def _list_lineage(path: str) -> Iterator[str]:
         path = path.rpartition("/")[0]
 
 
-def _check_kind(change: Stored) -> str | None:
+def _check_kind(change: Stored, *, allows_code: bool) -> str | None:
     """Check a file's old and new versions."""
     for version in filter(None, (change, find_entry(change.entry.path))):
         entry = version.entry
+        may_be_code = entry.action in _WITH_CONTENT and not allows_code
         if entry.action is Action.UNSUPPORTED:
             return "it is a link or a special file"
-        if entry.action in _WITH_CONTENT and is_program(version.read_start(_START_BYTES)):
+        if may_be_code and is_program(version.read_start(_START_BYTES)):
             return EXECUTABLE
         if version is not change and entry.action is Action.FILE and has_private_key(version.read_start(_START_BYTES)):
             return KEY
-        if entry.action in _WITH_CONTENT and _is_marked_executable(entry):
+        if may_be_code and _is_marked_executable(entry):
             return EXECUTABLE
     return None
 

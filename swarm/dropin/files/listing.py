@@ -19,7 +19,7 @@ from swarm.privacy.names import check_directory, check_private
 __all__: list[str] = []
 
 #: Nobody misses these.
-_CLUTTER: Final = frozenset({"__pycache__", ".DS_Store"})
+CLUTTER: Final = frozenset({"__pycache__", ".DS_Store"})
 
 
 class Stamp(NamedTuple):
@@ -61,7 +61,7 @@ class Listing:
             self._add(path, os.path.basename(path), is_linked=False)
 
     def _add(self, path: str, name: str, *, is_linked: bool) -> None:
-        if name in _CLUTTER or path in self._layout.links:
+        if name in CLUTTER or path in self._layout.links:
             return
         if name.startswith(STAGING_PREFIX):
             remove_abandoned(path)

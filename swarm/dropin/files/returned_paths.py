@@ -16,6 +16,7 @@ from swarm.privacy.names import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_
 __all__: list[str] = []
 
 EXECUTABLE: Final = "it could be run"
+NOT_OFFERED: Final = "it is outside the program's own directories"
 READ_ONLY: Final = "it is shared with --read"
 #: A ``.pth`` file is usually a model. Python runs one only in the directories that are named here.
 _IMPORTABLE: Final = re.compile(
@@ -56,20 +57,19 @@ def is_misspelled(path: str) -> bool:
     return False
 
 
-def check_returned(path: str, root: str, *, is_from_call: bool) -> str | None:
+def check_returned(path: str, root: str, *, is_from_call: bool, allows_code: bool = False) -> str | None:
     """Return why a worker may not change a path at or below a shared one, or None.
 
-    ``is_from_call`` says that a call wrote the file's present version.
+    ``is_from_call`` says that a call wrote the file's present version. An added host can run code here anyway, so
+    ``allows_code`` is true for it.
     """
     if os.path.realpath(path) != path:
         return "its path has a link"
-    if path in map(os.path.abspath, (*sys.path, *sys.argv[:1])) and not os.path.isdir(path):
-        return "Python could import it"
-    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path) and not is_from_call:
-        return EXECUTABLE
+    if not allows_code and (reason := _check_source(path, is_from_call=is_from_call)):
+        return reason
     while True:
         parent, name = os.path.split(path)
-        reason = _check_returned_name(fold(name))
+        reason = _check_returned_name(fold(name), allows_code=allows_code)
         if reason is not None and (reason, path) != (HIDDEN, root):
             return reason
         if is_environment(path):
@@ -79,10 +79,18 @@ def check_returned(path: str, root: str, *, is_from_call: bool) -> str | None:
         path = parent
 
 
-def _check_returned_name(name: str) -> str | None:
-    if _IMPORTABLE.fullmatch(name):
+def _check_source(path: str, *, is_from_call: bool) -> str | None:
+    if path in map(os.path.abspath, (*sys.path, *sys.argv[:1])) and not os.path.isdir(path):
         return "Python could import it"
-    if _RUNNABLE.fullmatch(name):
+    if _SOURCE.fullmatch(fold(path)) and os.path.isfile(path) and not is_from_call:
+        return EXECUTABLE
+    return None
+
+
+def _check_returned_name(name: str, *, allows_code: bool) -> str | None:
+    if _IMPORTABLE.fullmatch(name) and not allows_code:
+        return "Python could import it"
+    if _RUNNABLE.fullmatch(name) and not allows_code:
         return EXECUTABLE
     if name in ENVIRONMENT_MARKERS:
         return ENVIRONMENT

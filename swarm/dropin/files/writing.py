@@ -210,10 +210,10 @@ def _append(staged: str, path: str) -> None:
         raise OSError(f"cannot append to {path}: {os.fsdecode(done.stderr).strip() or 'the write was stopped'}")
 
 
-def set_attributes(target: str, entry: Entry, original: str | None) -> bool:
+def set_attributes(target: str, entry: Entry, original: str | None, *, allows_code: bool = False) -> bool:
     """Give a new file or directory the attributes of the one that it continues, or else the default ones.
 
-    A worker can only restrict permissions.
+    A worker can only restrict permissions, unless ``allows_code`` lets it make a file executable.
 
     Returns:
         Whether the original's group and ACL were kept. If not, the group gets no more access than other users.
@@ -232,6 +232,8 @@ def set_attributes(target: str, entry: Entry, original: str | None) -> bool:
         mode = mode & 0o666 | stat.S_IWUSR
     else:
         mode &= 0o666 & ~_WRITE_BITS
+    if allows_code:
+        mode |= entry.mode & (mode >> 2) & 0o111  # whoever can read it
     with contextlib.suppress(PermissionError):  # some file systems have neither
         if entry.modified_ns:
             os.utime(target, ns=(time.time_ns(), entry.modified_ns))

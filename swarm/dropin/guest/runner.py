@@ -229,6 +229,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     witnessed: tuple[bytes, int, bool, str, int] | None = None,
     reports_randomness: bool = False,
     may_sign: bool = True,
+    submitted_ns: int = 0,
     **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
@@ -249,6 +250,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         witnessed: On the local swarm and in place, the arguments of ``get_witness``, and the task's job and number.
         reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
         may_sign: A host that has a key may return signed pickles. Only the hosts of ``--on`` get this option.
+        submitted_ns: For added hosts, the time of the last call's submission, on the caller's monotonic clock.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     get_watcher().start()
@@ -263,6 +265,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     pack = functools.partial(_pack, own_modules or (), may_pickle, may_sign)
     with open_write_counter() as count_written, _watch(witnessed, is_initializer=is_initializer) as watch_call:
         group = _Group(parts, calls, limit_s, count_written)
+        if view is not None:
+            view.begin_task(submitted_ns, [data for _, _, data in group.rows])
         randomness = Randomness(is_wanted=reports_randomness)
         for index, call in enumerate(group.rows):
             if index and not group.prepare_next():

@@ -19,6 +19,7 @@ In the hub, which ``rendezvous.private`` starts:
 - ``commands`` and ``shell``: the place's command, and the conversation with its shell.
 - ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.
 - ``archives`` and ``downloads``: what it lacks.
+- ``file_server``: the files that added hosts ask for.
 - ``peers``: the exchange of large inputs between hosts.
 - ``effects``: the records of calls that run in place.
 - ``askpass``: the prompts of ``ssh``.

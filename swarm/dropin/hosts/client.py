@@ -152,6 +152,10 @@ class Hub:
         """Return the cores and the mode of the largest worker that has joined."""
         return list(self._request("describe_worker"))
 
+    def offer_files(self, offer: dict[str, Sequence[str]], secrets: dict[str, str]) -> None:
+        """See ``swarm.dropin.hosts.file_server.FileServer``."""
+        self._request("offer_files", offer=offer, secrets=secrets)
+
     def is_added(self, worker: str) -> bool:
         """Return whether the worker with an address has connected from an added host during this run."""
         return bool(self._request("is_added", worker=worker))

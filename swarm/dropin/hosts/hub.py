@@ -10,7 +10,7 @@ import os
 import socket
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from swarm.dropin.hosts.client import LISTENER, Survey
 from swarm.dropin.hosts.commands import build_commands
@@ -24,6 +24,9 @@ from swarm.dropin.hosts.shell import HostError, Prompts
 from swarm.dropin.hosts.start import Program
 from swarm.dropin.hosts.trust import find_added_host
 from swarm.errors import SwarmError
+
+if TYPE_CHECKING:
+    from swarm.dropin.hosts.file_server import FileServer
 
 __all__: list[str] = []
 
@@ -56,6 +59,8 @@ class Hub:
                 title = place.text if len(commands) == 1 else f"{place.text} #{number}"
                 connection = Connection(place, command, title, self._services, added)
                 self._connections[connection.slot] = connection
+        #: It exists once a pool has offered its files.
+        self.files: FileServer | None = None
         self._lifecycle: Final = Lifecycle(list(self._connections))
         #: The package and the URL of each allowed wheel, by its hash.
         self._wheels: Final[dict[str, tuple[str, str]]] = {}
@@ -135,10 +140,20 @@ class Hub:
             self._lifecycle.note_demand(**arguments, now=time.monotonic())
         elif name == "close_pool":
             self._lifecycle.close_pool(**arguments)
+        elif name == "offer_files":
+            self._open_files().set_offer(**arguments)
         elif name == "allow_wheels":
             for package, url, sha256 in arguments["wheels"]:
                 self._wheels[sha256] = package, url
         return None
+
+    def _open_files(self) -> FileServer:
+        from swarm.dropin.hosts.file_server import FileServer  # connecting must not wait for this import
+
+        if self.files is None:
+            loop = asyncio.get_running_loop()
+            self.files = FileServer(functools.partial(loop.call_soon_threadsafe, self.messages.say_once))
+        return self.files
 
     def _check(self) -> Survey:
         remaining = [one for one in self._connections.values() if not one.slot.has_failed]

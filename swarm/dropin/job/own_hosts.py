@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
+from swarm.api.results import Result
 from swarm.code.packing import Project
 from swarm.content.calls import IN_PLACE_LABEL
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.pickling import pickle_alone
+from swarm.dropin.files.offer import build_offer
 from swarm.dropin.guest.runner import change_variables_in_place
 from swarm.dropin.hosts.trust import read_added_hosts
 from swarm.dropin.job.swarms import OtherMachines
@@ -31,7 +33,8 @@ from swarm.dropin.resuming.records import Inherited
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.jobs.runner import Run
-from swarm.privacy.known import INITIAL_VARIABLES
+from swarm.pool.bundles import Bundle
+from swarm.privacy.known import INITIAL_VARIABLES, list_secrets
 from swarm.privacy.variables import digest_portable
 from swarm.process.retention import get_root_allowance
 from swarm.wire.workers import KindSupport
@@ -78,8 +81,39 @@ class OwnHosts(OtherMachines):
         with contextlib.suppress(ConfigurationError):  # earlier results can be read even if every place has failed
             if self._hub.check().has_added:
                 self._runs.journal.add(Inherited(digest_portable()))
+                self._offer_files()
         self._check_room()
         return super().connect(resources)
+
+    def _offer_files(self) -> None:
+        """Let added hosts fetch files, unless the user has named some."""
+        if self.layout.shared or self.layout.directory == "/":
+            return
+        offer = build_offer(self.layout.directory)
+        secrets = {value.hex(): origin for value, origin in list_secrets().items()}
+        self._hub.offer_files(msgspec.structs.asdict(offer), secrets)
+        paths = offer.paths
+        if not self._hub.check().are_all_added:
+            paths = paths[:1]  # all hosts get the layout, and the others must not learn the command line
+            if self.gaps is not None:
+                self.gaps.exclude_worker = self._exclude_others
+        self.layout = msgspec.structs.replace(self.layout, offered=(*paths, *offer.caches))
+
+    def _exclude_others(self, result: Result, bundle: Bundle) -> bool:
+        """Leave the job to added hosts if another one has lacked something, and return whether it has."""
+        worker = result.worker if result.manifest is None else result.manifest.worker
+        if worker is None or self._hub.is_added(worker):
+            return False
+        assert self._run is not None  # noqa: S101 -- a task has finished
+        label = self._hub.added_label
+        if label not in bundle.labels:
+            if not self._count(self._run, [label]).workers:
+                return False
+            NOTICES.add("Calls need files, so only added hosts get them. To add the others, use: swarm hosts add PLACE")
+            bundle.labels = (label,)
+            bundle.renew()
+            self._labels = tuple(dict.fromkeys((*self._labels, label)))
+        return True
 
     def pickle_variables(self) -> bytes:
         """Return the step that completes the environment of calls on hosts that have inherited the program's."""

@@ -14,7 +14,7 @@ from swarm.content.calls import VERDICT_LABEL
 from swarm.content.dropin_format import CLEARANCE_PREFIX, add_format
 from swarm.dropin.calls import Call, SharedChunk, index_parts
 from swarm.dropin.pickles.parts import Part
-from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute
+from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.functions.definitions import Definition
 from swarm.pool.calls import Draft
@@ -68,6 +68,8 @@ def draft_group(
     args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
     if shipment.updates:
         options["updates"] = shipment.updates
+    if calls and isinstance(route, SentPickledRoute) and route.layout.offered:
+        options["submitted_ns"] = max(call.submitted_ns for call in calls)
     if shipment.witness is not None:
         options["witnessed"] = (*shipment.witness, *task)
     return Draft(

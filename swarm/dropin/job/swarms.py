@@ -140,7 +140,7 @@ class OtherMachines(SharedSwarm):
         self.stragglers: Final = Stragglers() if may_copy else None
         self._limit: Final = count if count is not None and 1 < count < count_cores() else None
         self.hash_seed: Final = pool.recorder.runs.hash_seed
-        self.layout: Final = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
+        self.layout = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
         self._copying: Final = choose_copying(may_move=options.may_move)
         self._trusts_workers: Final = self.job_options.trusted_only or bool(options.places)

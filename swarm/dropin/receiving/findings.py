@@ -49,6 +49,12 @@ __all__: list[str] = []
 #: The program may create a file later, so what an observation means is remembered only for this long.
 _REMEMBERED_S: Final = 5.0
 _MAX_REMEMBERED: Final = 10_000
+#: These need no comparison with this machine.
+_CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
+    Kind.REFUSED: reasons.PRIVATE_FILE,
+    Kind.UNFETCHED: reasons.UNFETCHED_FILE,
+    Kind.UNOBSERVED: reasons.INCOMPLETE_RECORD,
+}
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 
 
@@ -162,8 +168,8 @@ def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> O
         return None
     if kind == Kind.NETWORK:
         return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
-    if kind == Kind.UNOBSERVED:
-        return reasons.INCOMPLETE_RECORD.about(escape_line(name))
+    if kind in _CERTAIN_GAPS:
+        return _CERTAIN_GAPS[kind].about(escape_line(name))
     if kind in _HOST_JUDGES:
         identity, _, path = name.partition(" ")
         return _HOST_JUDGES[kind](identity, path)
@@ -206,7 +212,8 @@ _HOST_JUDGES: Final = {
 
 def _describe_network(address: str, project: Project) -> Obstacle:
     gap = reasons.NETWORK.about(f" ({escape_line(address)})")
-    if address.partition(":")[0] == HUB_HOST and project.layout is not None and project.layout.shared:
+    has_files = project.layout is not None and (project.layout.shared or project.layout.offered)
+    if address.partition(":")[0] == HUB_HOST and has_files:
         return gap._replace(remedy=f"{HUB_REMEDY}\n{gap.remedy}")
     return gap
 

@@ -53,6 +53,7 @@ _MAX_NEEDLESS_STOPS: Final = 20
 _MAX_STOPPED_TASKS: Final = 1000
 #: Every task carries the cleared findings.
 _MAX_CLEARED: Final = 2000
+_FILE_KINDS: Final = (Kind.DESTINATION, Kind.PATH, Kind.PATTERN, Kind.WRITTEN)
 _MISSING_MODULE: Final = re.compile(r"No module named '(\w+)")
 _MISSING_ACCOUNT: Final = re.compile(r"(get(?:pw|gr)\w+\(\)): \w+ not found")
 _REPETITION_NOTICE: Final = "Its first attempt had no sandbox, so what that has done may happen twice."
@@ -71,6 +72,8 @@ class Gaps:
     def __init__(self, router: Router, is_isolated: Callable[[Result], bool], *, is_private: bool = False) -> None:
         self._is_private: Final = is_private
         self.router: Final = router
+        #: Gets a result whose worker has lacked files, and returns whether only better workers get further calls.
+        self.exclude_worker: Callable[[Result, Bundle], bool] = lambda _result, _bundle: False
         self._is_isolated: Final = is_isolated
         variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
         self.clearance = Clearance(variables=variables, machine=identify_machine())
@@ -112,6 +115,8 @@ class Gaps:
                 self._tainted.add(used)
                 if bundle.ref == used:
                     bundle.renew()
+            if gap is not None and gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle):
+                return reasons.TAINTED
         return gap or reasons.TAINTED
 
     def judge_error(

@@ -15,16 +15,21 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from swarm.api.results import Result
 from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
+from swarm.content.offered_files import Seen
+from swarm.content.signed_pickles import SIGNATURE_BYTES, is_signed_pickle
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin import reasons
 from swarm.dropin.files.changes import Changes, Doubt, Written, check_count
 from swarm.dropin.files.kept import KeptFiles
-from swarm.dropin.files.returned_paths import READ_ONLY, is_misspelled
+from swarm.dropin.files.offer import cover_changes
+from swarm.dropin.files.returned_paths import NOT_OFFERED, READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.hosts.client import HUBS
@@ -51,6 +56,7 @@ _MAX_SPOOLED_BYTES: Final = 1_000_000
 #: Enough for the names of about 100,000 outputs of one task.
 _MAX_NAMES_BYTES: Final = 10_000_000
 _REMEDIES: Final = {
+    NOT_OFFERED: "To let calls change it, name its directory on the command line, or name all paths with --files.",
     HIDDEN: "To share a hidden directory, name it with another --files.",
     READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
 }
@@ -90,9 +96,19 @@ class Author(NamedTuple):
 
 
 class Returned:
-    """The changes of one task's calls."""
+    """The changes of one task's calls. ``keys`` are those with which added hosts sign.
 
-    def __init__(self, client: Client, task: TaskId, changes: Relayed, layout: Layout) -> None:
+    Attributes:
+        has_fetched: Its host says that it has fetched files.
+        seen: Their versions, if the user has added that host.
+    """
+
+    def __init__(
+        self, client: Client, task: TaskId, changes: Relayed, layout: Layout, keys: Sequence[str] = ()
+    ) -> None:
+        self.has_fetched = False
+        self.seen: Seen | None = None
+        self._keys: Final = keys
         self._task: Final = task
         self._layout: Final = layout
         self._unshared: Final[list[str]] = []
@@ -113,14 +129,15 @@ class Returned:
             return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
             with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
-                if obstacle := _find_obstacle(Changes(stored, self._layout, _program.kept, _program.written)):
+                changes = Changes(stored, self._cover(stored), _program.kept, _program.written)
+                if obstacle := _find_obstacle(changes):
                     return obstacle
         return None
 
     def list_files(self, index: int) -> list[Stored]:
         """Return the shared files that a call has written or appended to."""
         changes = (one for one in self._changes.get(index + 1, ()) if one.entry.action in (Action.FILE, Action.APPEND))
-        return [change for change in changes if find_root(change.entry.path, self._layout.shared)]
+        return [one for one in changes if self.seen is not None or find_root(one.entry.path, self._layout.shared)]
 
     def apply(self, index: int, function: str, author: Author) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""
@@ -156,25 +173,39 @@ class Returned:
             if self._archive.tell() > MAX_INPUT_BYTES:
                 raise MalformedInput(f"they take more than {format_bytes(MAX_INPUT_BYTES)}")
         for change in read_archive(self._archive, MAX_CHANGES):
-            if change.entry.action is not Action.UNSHARED:
+            if change.entry.action is Action.SEEN:
+                self._read_versions(b"".join(change.read()))
+            elif change.entry.action is not Action.UNSHARED:
                 self._changes[change.entry.call].append(change)
             elif not self._unshared:  # a task has one such entry
                 self._unshared.extend(os.fsdecode(change.read_start(_MAX_NAMES_BYTES)).split("\0"))
         check_count(itertools.chain.from_iterable(self._changes.values()))
 
+    def _read_versions(self, data: bytes) -> None:
+        self.has_fetched = True
+        if is_signed_pickle(data, self._keys):
+            self.seen = msgspec.msgpack.decode(data[:-SIGNATURE_BYTES], type=Seen)
+
+    def _cover(self, stored: Sequence[Stored], *, is_repeated: bool = False) -> Layout:
+        """Return the layout that decides on some changes. Only an added host may use the offered paths."""
+        if self.seen is None or self._layout.shared:
+            return msgspec.structs.replace(self._layout, offered=())
+        return cover_changes(self._layout, [change.entry.path for change in stored], is_repeated=is_repeated)
+
     def _apply(self, stored: Sequence[Stored], author: Author) -> None:
         summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
+            is_repeated = author.is_reused and author.history.has_applied(author.call)
             has_unshared = self._has_unshared(stored)
             changes = Changes(
                 stored,
-                self._layout,
+                self._cover(stored, is_repeated=is_repeated),
                 _program.kept,
                 _program.written,
                 has_unshared=has_unshared,
                 was_interrupted=self._was_interrupted,
             )
-            if not (author.is_reused and author.history.has_applied(author.call)):
+            if not is_repeated:
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed) as needed:
                 changes.apply(needed, functools.partial(author.history.confirm_append, author.call))
@@ -225,9 +256,9 @@ def _show(path: str) -> str:
     return escape_line(show_path(path))
 
 
-def receive_changes(client: Client, result: Result, layout: Layout) -> Returned | None:
+def receive_changes(client: Client, result: Result, layout: Layout, keys: Sequence[str] = ()) -> Returned | None:
     """Download the changes of a finished task, if it has any."""
-    if observed := _list_observed(result):  # a discarded result does not get here
+    if layout.shared and (observed := _list_observed(result)):  # a discarded result does not get here
         with attribute_writes(None, ()):
             _program.too_narrow.add(layout.shared)
             _program.summary.add(Section.UNSHARED, dict.fromkeys(observed))
@@ -237,7 +268,7 @@ def receive_changes(client: Client, result: Result, layout: Layout) -> Returned 
         return None
     if output is None or output.changes is None:
         return None
-    return Returned(client, result.task, output.changes, layout)
+    return Returned(client, result.task, output.changes, layout, keys)
 
 
 def _list_observed(result: Result) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pickle
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -16,7 +17,9 @@ from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.dropin_format import ERROR, split_verdict
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
+from swarm.content.file_uses import Use
 from swarm.content.layout import Layout
+from swarm.content.offered_files import Node
 from swarm.content.signed_pickles import is_signed_pickle
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
@@ -164,8 +167,8 @@ class Outcomes:
                 self.count = 1
         self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
         self._files = None
-        if isinstance(route, SentPickledRoute) and route.layout.shared:
-            self._files = receive_changes(route.relay.client, result, route.layout)
+        if isinstance(route, SentPickledRoute) and (route.layout.shared or route.result_keys):
+            self._files = receive_changes(route.relay.client, result, route.layout, route.result_keys)
 
     def read(self, index: int, author: Author, gaps: Gaps | None = None) -> tuple[bool, Any]:
         """Write a call's output and files. Return whether it has succeeded, and its value or exception.
@@ -227,6 +230,16 @@ class Outcomes:
                 return gap
         return None
 
+    def list_fetched(self, index: int) -> list[tuple[str, Use, Node]] | None:
+        """Return the versions of the fetched files on which a call depends, or None if those are unknown."""
+        if self._files is None or not self._files.has_fetched:
+            return []
+        uses = self.environment.uses
+        keys = None if uses is None else uses.list_keys(index)
+        if keys is None or (seen := self._files.seen) is None:
+            return None
+        return [(os.fsdecode(path), Use(key % len(Use)), node) for key in keys for path, node in seen[key].items()]
+
     def list_files(self, index: int) -> list[Stored]:
         return [] if self._files is None else self._files.list_files(index)
 
@@ -260,7 +273,9 @@ class Outcomes:
         return index < len(self._entries) and _read_raised(self._entries[index]) is None
 
     def is_untrusted(self, index: int) -> bool:
-        """Return whether a call's value is a pickle that must not be loaded."""
+        """Return whether a call's value is a pickle that must not be loaded, or its files must not be applied."""
+        if self._files is not None and self._files.has_fetched and self._files.seen is None:
+            return True
         data = find_pickle(self._entries[index])
         if data is None or self._route.may_pickle:
             return False

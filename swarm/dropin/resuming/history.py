@@ -255,6 +255,20 @@ class History:
     def has_applied(self, call: int) -> bool:
         return call in self._by_author
 
+    def is_as_written(self, call: int, name: str) -> bool:
+        """Return whether a path still has the version that a call of an earlier run has given it."""
+        path = os.fsencode(name)
+        versions = [one.identity for one in self._by_author.get(call, ()) if one.path == path and one.identity]
+        return bool(versions) and versions[-1].has_stamp(identify(path, math.inf))
+
+    def check_appends(self, call: int) -> None:
+        """Forget a call's appends to files that have been cut since. Without shared paths, no tracker notices that."""
+        for event in self._by_author.get(call, ()):
+            if event.offset is not None and (appends := self._appends[event.path]):
+                identity = identify(event.path, math.inf)
+                if identity.size_bytes <= next(reversed(appends)):
+                    self._save([self._create(event.path, OUTSIDE, identity)])
+
     def set_repeated(self, call: int, *, is_repeated: bool) -> None:
         """Say whether a call will have the same effects as in an earlier run, or those that it would have had."""
         if is_repeated:

@@ -12,6 +12,8 @@ from cachetools import LRUCache, TTLCache, cached
 from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
 from swarm.dropin.calls import Call
+from swarm.dropin.files.tracking import LOCK
+from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.lanes.base import Reader
 from swarm.dropin.lanes.job import JobLane
@@ -21,6 +23,8 @@ from swarm.dropin.resuming.records import TaskKey
 from swarm.dropin.resuming.runs import Attempt
 from swarm.errors import ApiError
 from swarm.formatting.ids import shorten_address
+from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.wire.workers import KindSupport
 
@@ -115,7 +119,7 @@ class EarlierResults:
             if attempt.task in runs.delivered and (outcomes is None or attempt.offset < outcomes.count):
                 return "they failed" if attempt.task in _tasks else "the root no longer has their results"
             return None
-        if objection := self._find_objection(attempt, outcomes):
+        if objection := self._find_objection(attempt, outcomes) or self._check_fetched(call, attempt, outcomes):
             return objection
         if (self._is_local or outcomes.environment.is_in_place) and not runs.local_tasks.is_complete(attempt.task):
             return runs.local_tasks.explain_gap(attempt.task)
@@ -133,6 +137,17 @@ class EarlierResults:
         variable = self._recorder.runs.changed_variables.get(attempt.run)
         if variable is not None and not outcomes.environment.is_in_place:  # calls in place record those that they read
             return f"the variable {variable} has changed"
+        return None
+
+    def _check_fetched(self, call: Call, attempt: Attempt, outcomes: Outcomes) -> str | None:
+        """Compare the files that an added host has fetched. The call's own changes do not count."""
+        if (fetched := outcomes.list_fetched(attempt.offset)) is None:
+            return "their host could not record which files they used"
+        for path, use, version in fetched:
+            if not is_unchanged(path, use, version):
+                with LOCK:
+                    if not self._recorder.runs.history.is_as_written(call.id, path):
+                        return f"{escape_line(show_path(path))} has changed"
         return None
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:

@@ -16,11 +16,14 @@ import attrs
 import msgspec
 
 from swarm.content.file_archive import Action
+from swarm.content.file_uses import Use
 from swarm.content.layout import find_root
+from swarm.content.offered_files import Node
 from swarm.dropin.calls import Call
 from swarm.dropin.checking.differences import Comparison, Difference, Run
 from swarm.dropin.checking.outlines import MAX_TEXT_BYTES, Container, Outline, outline_data, outline_value
 from swarm.dropin.files.changes import list_open_files
+from swarm.dropin.files.versions import may_be_newer
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Group, Outcome
 from swarm.dropin.receiving.gaps import is_unreturnable
@@ -45,6 +48,7 @@ class _Copy(NamedTuple):
     files: dict[str, Outline]
     paths: set[str]
     took_s: float
+    fetched: list[tuple[str, Use, Node]] | None
 
 
 class _Inconclusive(Exception):
@@ -146,6 +150,12 @@ class Sample:
         if not self.differences and (missing := self._find_missing_output()):
             self.differences.append(missing)
             self.is_random |= self._group_size > 1  # the group's other calls may have written all of its files
+        if self.differences and any(map(self._has_other_inputs, copies)):
+            raise _Inconclusive
+
+    def _has_other_inputs(self, copy: _Copy) -> bool:
+        """Return whether an added host may have fetched the own call's effects, and so may have skipped its work."""
+        return copy.fetched is None or any(may_be_newer(*one, self._started_ns) for one in copy.fetched)
 
     def _find_missing_output(self) -> Difference | None:
         """Find a file that only one side has written. Names may be random, so the numbers of files decide."""
@@ -166,7 +176,7 @@ class Sample:
 
     def _is_output(self, path: str) -> bool:
         """Return whether a worker should return a file too. Caches and the program's own logs do not count."""
-        root = find_root(path, (*self._route.layout.shared, os.getcwd()))
+        root = find_root(path, (*self._route.layout.shared, *self._route.layout.offered, os.getcwd()))
         if root is None or "/." in path.removeprefix(root) or self._route.layout.is_cache(path):
             return False
         status = self._stat_if_written(path)
@@ -206,4 +216,5 @@ def _read_copy(outcomes: Outcomes, index: int) -> _Copy:
         change.entry.path: outline_data(change.read_start(MAX_TEXT_BYTES), change.entry.size_bytes)
         for change in whole[:_MAX_FILES]
     }
-    return _Copy(outline_value(value), files, {change.entry.path for change in changes}, outcomes.took_s or 0.0)
+    paths = {change.entry.path for change in changes}
+    return _Copy(outline_value(value), files, paths, outcomes.took_s or 0.0, outcomes.list_fetched(index))

@@ -15,7 +15,7 @@ This is no security boundary: it runs inside the sandbox, and a thread can chang
 
 ``client.Supervisor`` is the interface. In the supervisor's process, ``server`` gets system calls from ``tracing``, and
 passes them to ``files``, ``commands`` and ``sockets``. Those add to the ``record``. ``surroundings`` says what belongs
-to the machine.
+to the machine. On an added host, ``fetches`` first provides the files that a system call is about to use.
 """
 
 __all__: list[str] = []

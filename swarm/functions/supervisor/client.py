@@ -123,9 +123,16 @@ class Supervisor:
         findings, supervision = self._ask("end_task")
         return findings, supervision
 
-    def _ask(self, method: str) -> Any:
+    def call_mirror(self, method: str, *arguments: object) -> Any:
+        """Call a method of ``swarm.functions.fetching.mirror.Mirror``."""
+        (result,) = self._ask("call_mirror", method, pickle.dumps(arguments).hex())
+        if isinstance(result, OSError):
+            raise result
+        return result
+
+    def _ask(self, *request: object) -> Any:
         self._memory.reply[0] = 0  # if the supervisor fails, an earlier reply must not count
-        _send(method)
+        _send(*request)
         return pickle.loads(self._memory.reply)  # noqa: S301 -- a fork of this process has written it
 
     def _on_stop_signal(self, _number: int, frame: FrameType | None) -> None:

@@ -89,7 +89,7 @@ class Record:
 
     def check_handles(self, pids: Iterable[int]) -> None:
         """Assume that a call uses what earlier ones have left open, because writes are not observed."""
-        self._handles.intersection_update(itertools.chain.from_iterable(map(_list_handles, pids)))
+        self._handles.intersection_update(itertools.chain.from_iterable(map(list_handles, pids)))
         self.state.has_handles = bool(self._handles)
         if self._handles:
             self.add_effect()
@@ -111,14 +111,15 @@ class Record:
         return findings
 
 
-def _list_handles(pid: int) -> list[str]:
+def list_handles(pid: int, *, with_read_only: bool = False) -> list[str]:
     """Return the sockets of a process, and the files that it has open or mapped for writing."""
+    marker = b" /" if with_read_only else b" rw-s "
     handles = []
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
         for link in Path(f"/proc/{pid}/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
-                if link.lstat().st_mode & 0o200:
+                if with_read_only or link.lstat().st_mode & 0o200:
                     handles.append(os.readlink(link))
         lines = Path(f"/proc/{pid}/maps").read_bytes().splitlines()
-        handles += (os.fsdecode(line.split(maxsplit=5)[-1]) for line in lines if b" rw-s " in line)
+        handles += (os.fsdecode(line.split(maxsplit=5)[-1]) for line in lines if marker in line)
     return handles

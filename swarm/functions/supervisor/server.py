@@ -19,13 +19,14 @@ import msgspec
 from swarm.content.environment import Clearance, Kind, Supervision
 from swarm.functions.file_events import READING, WRITING_FLAGS, Operation, decode_flags
 from swarm.functions.supervisor.commands import Commands
+from swarm.functions.supervisor.fetches import Fetches
 from swarm.functions.supervisor.files import Event, Files, Uses
 from swarm.functions.supervisor.memory import REQUEST_PREFIX, STOP_SIGNAL, Memory, Role
 from swarm.functions.supervisor.privileged import is_privileged, start_helper
-from swarm.functions.supervisor.record import Finding, Record, Refused
+from swarm.functions.supervisor.record import Finding, Record, Refused, list_handles
 from swarm.functions.supervisor.sockets import Sockets
 from swarm.functions.supervisor.surroundings import Surroundings
-from swarm.functions.supervisor.system_calls import WRITES, Operand
+from swarm.functions.supervisor.system_calls import WRITES, Operand, SystemCall
 from swarm.functions.supervisor.tracing import Stop, Tracer, is_link
 
 __all__: list[str] = []
@@ -55,6 +56,7 @@ class Server:
         self._files: Final = Files(surroundings, self._record)
         self._commands: Final = Commands(surroundings, self._record)
         self._sockets: Final = Sockets(surroundings, self._record)
+        self._fetches: Final = Fetches(surroundings, self._record, self._list_open)
         self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
 
@@ -89,6 +91,9 @@ class Server:
 
     def take_uses(self) -> tuple[Uses, list[str]]:
         return self._files.take_uses(), self._commands.take_started()
+
+    def call_mirror(self, method: str, arguments: str) -> tuple[object]:
+        return (self._fetches.call(method, pickle.loads(bytes.fromhex(arguments))),)  # noqa: S301 -- from its client
 
     def end_task(self) -> tuple[list[Finding], Supervision]:
         signal.setitimer(signal.ITIMER_REAL, 0)
@@ -126,8 +131,27 @@ class Server:
         role = self._memory.roles[stop.thread]
         if call.name == "statfs" and (text := stop.read_text(stop.arguments[0])).startswith(REQUEST_PREFIX):
             self._answer(*json.loads(text.removeprefix(REQUEST_PREFIX)))
-        elif role != Role.WORKER:
+            return
+        if self._surroundings.is_fetching and call.operands and call not in WRITES:
+            self._fetch(stop, call, role)
+        if role != Role.WORKER:
             self._note(stop, is_library=self._is_library(stop.thread, role))
+
+    def _fetch(self, stop: Stop, call: SystemCall, role: int) -> None:
+        operands = []
+        for operand in call.operands:
+            path = _read_path(stop, operand)
+            if not path.startswith("/") or (path.startswith(self._surroundings.libraries) and len(call.operands) == 1):
+                return
+            events = _list_events(stop, call.name, operand, path, is_library=False)
+            operands.append((events[0].operation, path))  # a change precedes a read
+        for link in self._fetches.prepare(call.name, operands, stop.thread, role):
+            self._files.note(Event(Operation.TEST, link))
+
+    def _list_open(self) -> set[str]:
+        return {
+            path for pid in (self._pid, *self._list_descendants()) for path in list_handles(pid, with_read_only=True)
+        }
 
     def _is_library(self, thread: int, role: int) -> bool:
         """Return whether a thread is importing a library, or belongs to a command that such an import has started."""

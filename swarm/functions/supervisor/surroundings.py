@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 import swarm
-from swarm.content.environment import HOME, TEMPORARY
+from swarm.content.environment import HOME, TEMPORARY, TEMPORARY_NAME
 from swarm.content.layout import CACHE_NAME, RESERVED_PATHS, find_root
 from swarm.functions.in_place import InPlace
 from swarm.functions.network import is_isolated
@@ -63,22 +63,43 @@ class Surroundings:
         self.in_place: Final = in_place
         self.is_sandbox: Final = str(code.parent) in RESERVED_PATHS
         self.is_isolated: Final = is_isolated()
+        self.is_fetching: Final = view is not None and view.is_fetching
         self.temporary = ""
+        self._scratch: Final = (*RESERVED_PATHS, f"/tmp/{TEMPORARY_NAME}")  # noqa: S108 -- it is only compared
         self.libraries: Final = (f"{sys.prefix}/lib/", f"{sys.base_prefix}/lib/", f"{swarm.__path__[0]}/")
         self._code: Final = os.path.realpath(code)
-        self._bundle: Final = os.path.dirname(self._code)
-        self._home: Final = os.path.realpath(os.path.expanduser("~"))
+        self.bundle: Final = os.path.dirname(self._code)
+        self.home: Final = os.path.realpath(os.path.expanduser("~"))
         self._directory: Final = os.getcwd()
         self.prefix: Final = view.prefix if view else ""
-        self._mounts: Final = read_mounts().keys() - {"/", *_TEMPORARY_DIRECTORIES, "/dev", self._bundle}
+        self._mounts: Final = read_mounts().keys() - {"/", *_TEMPORARY_DIRECTORIES, "/dev", self.bundle}
         self._software: Final = list(map(os.path.realpath, self._list_software()))
 
     def locate(self, path: str) -> Zone:
         """Return the zone of a path that has no links."""
+        if self.is_fetching:
+            return self._locate_fetched(path)
         directory, _, name = path.rpartition("/")
         if directory and not name.startswith((".", "__")) and self._locate(directory) is Zone.SHARED:
             return Zone.SHARED  # this only saves time
         return self._locate(path)
+
+    def is_shared(self, path: str) -> bool:
+        return self.locate(path) is Zone.SHARED
+
+    @functools.lru_cache(maxsize=10_000)  # noqa: B019 -- a process has one instance
+    def _locate_fetched(self, path: str) -> Zone:
+        """Let every path be the caller's, apart from the host's own, and from libraries' settings and scratch files."""
+        assert self.view is not None  # noqa: S101
+        zone = self._locate(path)
+        if zone in (Zone.MACHINE, Zone.HOST):
+            return zone
+        if find_root(path, self._scratch) or not path.startswith(f"{self.prefix}/") or path == "/":
+            return Zone.PRIVATE
+        if path.startswith(f"{self.home}/."):
+            hidden = (root for root in self.view.layout.shared if root.startswith(f"{self.home}/."))
+            return Zone.SHARED if find_root(path, hidden) else Zone.PRIVATE
+        return Zone.PRIVATE if zone is Zone.PRIVATE and self.is_installed(path) else Zone.SHARED
 
     @functools.lru_cache(maxsize=10_000)  # noqa: B019 -- a process has one instance
     def _locate(self, path: str) -> Zone:
@@ -94,16 +115,16 @@ class Surroundings:
         if self.is_sandbox:
             is_private = not find_root(path, self._mounts)
         else:
-            is_private = bool(find_root(path, [self._bundle, self.temporary]))
+            is_private = bool(find_root(path, [self.bundle, self.temporary]))
         return Zone.PRIVATE if is_private else Zone.HOST
 
     def shorten(self, path: str) -> str:
         """Return the form of a path in a report."""
         if self.temporary not in _TEMPORARY_DIRECTORIES and find_root(path, [self.temporary]):
             return TEMPORARY + path.removeprefix(self.temporary)
-        if find_root(path, [self._home]):
-            return HOME + path.removeprefix(self._home)
-        if self.view is None and find_root(path, [self._bundle]):
+        if find_root(path, [self.home]):
+            return HOME + path.removeprefix(self.home)
+        if self.view is None and find_root(path, [self.bundle]):
             return os.path.relpath(path, self._code)
         return path.removeprefix(self.prefix) or "/"
 
@@ -119,7 +140,7 @@ class Surroundings:
         """Return whether a path in ``Zone.HOST`` may stand for one of the caller's, and is not just the way to ours."""
         if self.is_sandbox or self.is_installed(path) or self.is_cache(path):
             return False
-        ours = (self._bundle, self.temporary, *_TEMPORARY_DIRECTORIES, *self._software)
+        ours = (self.bundle, self.temporary, *_TEMPORARY_DIRECTORIES, *self._software)
         return not any(f"{own}/".startswith(os.path.join(path, "")) for own in ours)
 
     def is_installed(self, path: str) -> bool:
@@ -136,14 +157,14 @@ class Surroundings:
         return self.view is not None and bool(self.prefix and find_root(self.prefix + path, self.view.layout.shared))
 
     def _is_in_project(self, path: str) -> bool:
-        return self._directory != self._home and bool(find_root(path, [self._directory]))
+        return self._directory != self.home and bool(find_root(path, [self._directory]))
 
     def _list_software(self) -> list[str]:
         if self.in_place is not None:
-            return [*self.libraries, self._bundle, os.fsdecode(self.in_place.records)]
-        paths = [swarm.__path__[0], f"{self._bundle}/inputs", "/runtime"]
+            return [*self.libraries, self.bundle, os.fsdecode(self.in_place.records)]
+        paths = [swarm.__path__[0], f"{self.bundle}/inputs", "/runtime"]
         if not self.is_sandbox:  # the worker's own packages are on the path too
-            paths += (one for one in sys.path if not find_root(os.path.realpath(one), [self._bundle]))
+            paths += (one for one in sys.path if not find_root(os.path.realpath(one), [self.bundle]))
         if self.view is not None:
             paths.append(self._code)
         if sys.prefix != sys.base_prefix:  # otherwise, it is the caller's own, which may have files of no package

@@ -100,7 +100,7 @@ class Stop:
         return _page_view[:count].tobytes()
 
     def read_text(self, address: int) -> str:
-        text = b""
+        text = bytearray()
         while True:  # the next page may not exist
             piece, end, _ = self.read(address, min(_TEXT_BYTES, mmap.PAGESIZE - address % mmap.PAGESIZE)).partition(
                 b"\0"
@@ -108,7 +108,7 @@ class Stop:
             text += piece
             address += len(piece)
             if end:
-                return os.fsdecode(text)
+                return os.fsdecode(bytes(text))
 
     def read_texts(self, address: int) -> list[str]:
         """Return the texts of an array that ends with a null pointer."""

@@ -38,6 +38,7 @@ from swarm.wire import TaskBody
 from swarm.worker.code.commands import Commands, build_error
 from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
 from swarm.worker.code.environments import Environment, Environments, Plan, list_requirements
+from swarm.worker.code.fetching import Fetcher
 from swarm.worker.code.in_place import InPlaceProcess, forbid_repetition, read_inherited, read_program
 from swarm.worker.code.installed import InstalledPackages, Unpacked
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
@@ -122,9 +123,11 @@ class CodeExecutor(FunctionExecutor):
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
         preparations: Preparations,
+        fetcher: Fetcher | None = None,
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
+        self._fetcher = fetcher if self._inherited else None  # only an added host gets files
         self._address = address
         self._traffic = traffic
         self._preparations = preparations
@@ -265,6 +268,8 @@ class CodeExecutor(FunctionExecutor):
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             layout = await trio.to_thread.run_sync(read_layout, tree)
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
+        if layout is not None and self._fetcher is None:
+            layout = msgspec.structs.replace(layout, offered=())
         capture = RelayCapture() if call.relays_output else None
         try:
             child = await self._create_child(directory, layout, environment, snapshot, {**owners, **variables}, capture)
@@ -276,6 +281,8 @@ class CodeExecutor(FunctionExecutor):
             child.held.update(environment.list_directories())
         self._children.watch.add(child)
         try:
+            if self._fetcher is not None and layout is not None and layout.offered:
+                child.fetching = self._fetcher.listen(directory)
             await child.start()
         except BaseException as exc:
             output = child.take_output()

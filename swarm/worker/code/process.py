@@ -93,6 +93,8 @@ class GuestProcess(ChildProcess):
         capture: RelayCapture | None,
     ) -> None:
         self.capture: Final = capture
+        #: The scope of the server from which it fetches files.
+        self.fetching = trio.CancelScope()
         self._own_directory: Final = directory
         #: The source of each linked input, by the name of its directory.
         self._inputs: dict[str, bytes] = {}
@@ -172,6 +174,12 @@ class GuestProcess(ChildProcess):
     def log_traceback(self, traceback: str) -> None:
         """Keep a requester's text out of the owner's terminal."""
 
+    async def aclose(self, *, is_graceful: bool = False) -> None:
+        try:
+            await super().aclose(is_graceful=is_graceful)
+        finally:
+            self.fetching.cancel()
+
     def _clean_up(self, is_graceful: bool) -> None:
         super()._clean_up(is_graceful)
         delete_tree(self._own_directory)
@@ -226,8 +234,8 @@ class SandboxedProcess(GuestProcess):
         await super().start()
         try:
             chain = psutil.Process(self.launched_pid).children(recursive=True)
-            if self._layers is not None and self._sandbox.has_overlay:  # that has its own namespace
-                del chain[0]
+            if self._layers is not None and self._sandbox.has_overlay and not self._layers.is_on_disk:
+                del chain[0]  # the overlay has its own namespace
             init = chain[0]
             self._python = chain[1]
             self._root = os.open(f"/proc/{init.pid}/root", os.O_PATH | os.O_DIRECTORY)
@@ -271,7 +279,9 @@ class SandboxedProcess(GuestProcess):
     def measure_scratch(self) -> int:
         if self._root is None:
             return 0
-        directories = SCRATCH if self._layers is None else ("/", SCRATCH[1])
+        directories: tuple[PurePath | str, ...] = SCRATCH
+        if self._layers is not None:
+            directories = (SCRATCH[1],) if self._layers.is_on_disk else ("/", SCRATCH[1])
         try:
             usages = [os.statvfs(f"/proc/self/fd/{self._root}{directory}") for directory in directories]
         except OSError:  # the sandbox has ended, and its mounts are gone
@@ -381,13 +391,13 @@ def create_layers(directory: Path, layout: Layout, snapshot: Path | None) -> Lay
             target.parent.mkdir(parents=True, exist_ok=True)
             with contextlib.suppress(FileExistsError):  # it is imported under two names
                 os.link(directory / CODE_DIRECTORY / name, target)
-    claimed = [*layout.shared, *layout.links, *layout.list_code_files()]
+    claimed = [*layout.shared, *layout.offered, *layout.links, *layout.list_code_files()]
     if not os.path.isdir(layout.directory):
         claimed.append(layout.directory)
     lower = {CODE_LAYER: code}
     if snapshot is not None:
         lower[SNAPSHOT_LAYER] = snapshot
-    return Layers(lower, mount_point, claimed)
+    return Layers(lower, mount_point, claimed, is_on_disk=bool(layout.offered))
 
 
 def link_layers(layers: Layers) -> dict[str, str]:

@@ -81,11 +81,13 @@ class Layers:
         lower: The worker's directory for each of the sandbox's lower layers.
         mount_point: An empty directory.
         claimed: The caller's files and directories. They hide the worker's own.
+        is_on_disk: The mount point itself is the root directory, because fetched files may not fit in memory.
     """
 
     lower: Mapping[str, Path]
     mount_point: Path
     claimed: Sequence[str] = ()
+    is_on_disk: bool = False
 
 
 @attrs.frozen(kw_only=True)
@@ -187,7 +189,9 @@ class Sandbox:
         bwrap = str(shutil.which("bwrap"))
         if layers is None:
             return [bwrap, *self._mount_scratch(SCRATCH[0])]
-        if self.has_overlay:
+        if layers.is_on_disk:
+            command = [bwrap, "--bind", str(layers.mount_point), "/"]
+        elif self.has_overlay:
             command = [bwrap, *self._mount_overlay(layers), bwrap, "--uid", str(os.getuid()), "--gid", str(os.getgid())]
             command += ["--bind", f"{layers.mount_point}/root", "/"]
             command += ["--ro-bind", f"{layers.mount_point}/upper", UPPER_LAYER]

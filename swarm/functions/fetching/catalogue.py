@@ -1,0 +1,127 @@
+"""What one process knows about the caller's paths, and its requests to the worker."""
+
+from __future__ import annotations
+
+import io
+import os
+import socket
+from collections.abc import Callable, Sequence
+from typing import BinaryIO, Final
+
+import msgspec
+
+from swarm.content.layout import SOCKET_FILE
+from swarm.content.offered_files import MISSING, Answer, Download, Need, Node, Query, hash_name
+from swarm.functions.fetching.predictions import predict_paths
+
+__all__: list[str] = []
+
+#: The number of one task's paths that the next task examines in advance.
+_MAX_REPEATED: Final = 200
+
+Ask = Callable[[Query | Download], tuple[Answer, list[int]]]
+
+
+def ask_worker(directory: str, request: Query | Download) -> tuple[Answer, list[int]]:
+    """Return the answer of the worker whose socket is in a directory, and the descriptors that came with it."""
+    handle = os.open(directory, os.O_PATH)  # its path may be too long for a socket
+    try:
+        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as stream:
+            connection.connect(f"/proc/self/fd/{handle}/{SOCKET_FILE}")
+            connection.sendall(msgspec.msgpack.encode(request))
+            connection.shutdown(socket.SHUT_WR)
+            start, descriptors, _, _ = socket.recv_fds(connection, 1, 1)
+            return msgspec.msgpack.decode(start + stream.read(), type=Answer), descriptors
+    finally:
+        os.close(handle)
+
+
+class Catalogue:
+    """The caller's answers. Its methods raise ``OSError`` if one does not arrive.
+
+    Args:
+        ask: Sends a request.
+        get_call: Returns the index of the running call in its task.
+    """
+
+    def __init__(self, ask: Ask, get_call: Callable[[], int]) -> None:
+        self._ask: Final = ask
+        self._get_call: Final = get_call
+        #: The latest version of each path, and its time.
+        self._nodes: Final[dict[str, tuple[Node, int]]] = {}
+        self._submitted_ns = 0
+        self._arguments: Sequence[bytes] = ()
+        #: The first paths of this task and of the previous one.
+        self._used: set[str] = set()
+        self._used_before: set[str] = set()
+        #: The files whose data is in memory.
+        self._loaded: Final[set[str]] = set()
+
+    def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
+        """Accept only answers that are newer than the submission of some calls, given their pickled arguments."""
+        self._submitted_ns = submitted_ns
+        self._arguments = arguments
+        self._used_before = self._used
+        self._used = set()
+        while self._loaded:
+            self._unload(self._loaded.pop())
+
+    def find(self, path: str, need: Need = Need.STATUS) -> Node:
+        if len(self._used) < _MAX_REPEATED:
+            self._used.add(path)
+        self.load(path, need)
+        if (node := self._get(path, need)) is None:
+            raise OSError("its directory has been replaced by a link")
+        return node
+
+    def load(self, path: str, need: Need) -> None:
+        """Ask about a path and its parents, unless the answer is known. Other paths share that round trip."""
+        if self._get(path, need) is not None:
+            return
+        predicted = dict.fromkeys(self._used_before, Need.STATUS)
+        self._used_before = set()
+        if arguments := self._arguments[self._get_call() :]:
+            predicted.update(dict.fromkeys(predict_paths(path, arguments[0], arguments[1:]), need))
+        for parent in (path, *predicted):
+            while parent := parent.rpartition("/")[0]:
+                predicted.setdefault(parent, Need.STATUS)
+        unknown = {os.fsencode(one): wanted for one, wanted in predicted.items() if self._get(one, wanted) is None}
+        answer, _ = self._request(Query({os.fsencode(path): need}, unknown))
+        for raw_path, node in answer.nodes.items():
+            for name, member in (node.members or {}).items():
+                self._nodes[os.fsdecode(raw_path + b"/" + name)] = member, answer.time_ns
+        for raw_path, node in answer.nodes.items():
+            self._nodes[os.fsdecode(raw_path)] = node, answer.time_ns
+            if node.data is not None:
+                self._loaded.add(os.fsdecode(raw_path))
+
+    def open(self, path: str, node: Node) -> BinaryIO:
+        """Return the content that ``find`` has described. A later use asks again, because the file may change."""
+        assert node.content is not None  # noqa: S101
+        self._unload(path)
+        if node.data is not None:
+            return io.BytesIO(node.data)
+        _, descriptors = self._request(Download(node.content))
+        return open(descriptors[0], "rb")
+
+    def _unload(self, path: str) -> None:
+        node, time_ns = self._nodes[path]
+        self._nodes[path] = msgspec.structs.replace(node, content=None, data=None), time_ns
+
+    def _get(self, path: str, need: Need) -> Node | None:
+        node, time_ns = self._nodes.get(path, (MISSING, -1))
+        if time_ns >= self._submitted_ns:
+            return node if node.satisfies(need) else None
+        directory, _, name = path.rpartition("/")
+        parent = self._get(directory, Need.STATUS) if directory else None
+        if parent is None or parent.refusal:
+            return None
+        if not parent.is_directory:
+            return MISSING
+        return MISSING if parent.names is not None and hash_name(name) not in parent.names else None
+
+    def _request(self, request: Query | Download) -> tuple[Answer, list[int]]:
+        answer, descriptors = self._ask(request)
+        if answer.error:
+            raise OSError(answer.error)
+        return answer, descriptors

@@ -1,0 +1,344 @@
+"""The creation of the caller's paths on the host's disk, just before a system call uses them."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import errno
+import itertools
+import os
+import shutil
+import stat
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from swarm.content.file_uses import MEMBERS, Use, build_key
+from swarm.content.layout import ORIGINALS_LAYER
+from swarm.content.offered_files import MISSING, Need, Node, Seen
+from swarm.functions.fetching.catalogue import Catalogue
+from swarm.functions.file_events import READING, Operation
+
+__all__: list[str] = []
+
+#: Linux follows no more links in one path.
+_MAX_LINKS: Final = 40
+#: Beyond these limits, the files and the originals that the last call has not used are removed.
+_MAX_UNUSED_BYTES: Final = 64_000_000
+_MAX_CHANGED: Final = 100
+#: This much of the disk stays free for calls' outputs, and for the host's other users.
+_RESERVED_BYTES: Final = 200_000_000
+#: Every other operation needs a file's content.
+_NEEDS: Final = {Operation.TEST: Need.STATUS, Operation.ENTER: Need.STATUS, Operation.LIST: Need.MEMBERS}
+
+
+class Withheld(Exception):
+    """The caller does not send a path."""
+
+    def __init__(self, path: str, reason: str) -> None:
+        super().__init__(reason)
+        self.path: Final = path
+
+
+class Mirror:
+    """One process's copy of the caller's files. Its methods raise ``Withheld`` or ``OSError`` if one is unavailable.
+
+    Each path is compared with the caller's once in each task, before its first use. From then on, the disk decides, so
+    a file that a call has deleted does not reappear.
+
+    Args:
+        catalogue: The caller's versions.
+        prefix: See ``View``.
+        covers: Returns whether a path on this disk stands for one of the caller's.
+        list_open: Returns the files that the process has open or mapped.
+    """
+
+    def __init__(
+        self, catalogue: Catalogue, prefix: str, covers: Callable[[str], bool], list_open: Callable[[], Collection[str]]
+    ) -> None:
+        self._changed: Final[dict[str, int]] = {}
+        self._numbers: Final = itertools.count()
+        self._catalogue: Final = catalogue
+        self._prefix: Final = prefix
+        self._covers: Final = covers
+        self._list_open: Final = list_open
+        #: The version that calls have last seen of each path. The next two are indexes of those paths.
+        self._versions: Final[dict[str, Node]] = {}
+        self._members: Final[dict[str, set[str]]] = collections.defaultdict(set)
+        self._by_key: Final[dict[int, list[str]]] = collections.defaultdict(list)
+        #: The paths that the process had from the start, such as its modules.
+        self._own: Final[set[str]] = set()
+        self._placeholders: Final[set[str]] = set()
+        #: The space that each file takes, if it could become an empty placeholder again.
+        self._sizes: Final[dict[str, int]] = {}
+        self._added_bytes = 0
+        #: The paths that this task has compared, the directories that it has completed, and what this call has used.
+        self._compared: Final[set[str]] = set()
+        self._listed: Final[set[str]] = set()
+        self._used: Final[set[str]] = set()
+        self._open: Collection[str] = ()
+
+    def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
+        """Update the open files at once, because calls can read those without another system call on a path."""
+        self._catalogue.begin_task(submitted_ns, arguments)
+        self._compared.clear()
+        self._listed.clear()
+        self._open = self._versions.keys() & self._list_open() if self._versions else ()
+        for path in self._open:
+            self.prepare(path, Operation.WRITE if path in self._changed else Operation.READ)
+
+    def prepare(self, path: str, operation: Operation, *, follows_link: bool = True) -> list[str]:
+        """Make a path ready for an operation. Return the caller's links that lead to it, and then its real form."""
+        need = _NEEDS.get(operation, Need.CONTENT)
+        paths = self._resolve(path, need, follows_link=follows_link)
+        path = paths[-1]
+        if not self._covers(path):
+            return paths
+        self._used.add(path)
+        self._check_refusal(path, need)
+        if operation in (Operation.LIST, Operation.REMOVE, Operation.REMOVE_DIRECTORY):
+            self._list(path)
+        if path in self._placeholders and need is Need.CONTENT:
+            self._fill(path)
+        elif path in self._placeholders:
+            self._allocate(path)
+        if operation not in READING:
+            self._keep_original(path)
+        return paths
+
+    def prepare_move(self, first: str, second: str) -> None:
+        """Make two paths ready to replace each other, with everything below them."""
+        paths = [self.prepare(path, Operation.REMOVE, follows_link=False)[-1] for path in (first, second)]
+        if any(map(os.path.islink, paths)) or paths[1].startswith(f"{paths[0]}/"):
+            return
+        for name in {name for path in filter(os.path.isdir, paths) for name in os.listdir(path)}:
+            self.prepare_move(f"{paths[0]}/{name}", f"{paths[1]}/{name}")
+
+    def list_changed(self) -> dict[str, int]:
+        """Return the paths that calls may have changed, each with a number that changes with its original.
+
+        ``ORIGINALS_LAYER`` has those that existed before.
+        """
+        return self._changed
+
+    def keep_changes(self) -> None:
+        """Let the present state of the changed paths count as their originals, as after an initializer."""
+        paths = sorted(self._changed)
+        self._changed.clear()
+        for path in paths:
+            self._sizes.pop(path, None)
+            if not (os.path.isdir(path) and os.path.isdir(self._locate_original(path))):
+                _remove(self._locate_original(path))
+            self._keep_original(path)
+
+    def end_call(self) -> None:
+        """Free the space of earlier calls' files. The view must have undone all changes."""
+        if self._added_bytes > _MAX_UNUSED_BYTES or len(self._changed) > _MAX_CHANGED:
+            self._used.update(self._list_open())
+            for path in self._changed.keys() - self._used:
+                del self._changed[path]
+                if os.path.isfile(self._locate_original(path)):
+                    os.unlink(self._locate_original(path))
+        if self._added_bytes > _MAX_UNUSED_BYTES:
+            self._added_bytes = 0
+            for path in self._sizes.keys() - self._used:
+                del self._sizes[path]
+                self._write_placeholder(path)
+        self._used.clear()
+
+    def describe(self, keys: Iterable[int]) -> Seen:
+        """Return the versions that some keys of a ``TaskUses`` stand for."""
+        return {key: {self._encode(path): self._versions[path] for path in self._iter_paths(key)} for key in keys}
+
+    def _iter_paths(self, key: int) -> Iterator[str]:
+        use = Use(key % len(Use))
+        for path in () if use is Use.WRITTEN else self._by_key.get(key - use, ()):
+            if path.endswith(MEMBERS) and use is not Use.LISTED:
+                yield from self._members[path.removesuffix(MEMBERS)]
+            else:
+                yield path.removesuffix(MEMBERS)
+
+    def _resolve(self, path: str, need: Need, *, follows_link: bool) -> list[str]:
+        """Follow a path as the kernel will, and create each of its parts before looking at it."""
+        links: list[str] = []
+        names = [name for name in reversed(path.split("/")) if name not in ("", os.curdir)]
+        real = ""
+        while names and len(links) <= _MAX_LINKS:
+            name = names.pop()
+            if name == os.pardir:
+                real = real.rpartition("/")[0]
+                continue
+            part = f"{real}/{name}"
+            if part not in self._compared and self._covers(part):
+                self._load_ahead("/".join([part, *reversed(names)]), need)
+                self._compare(part)
+            if (names or follows_link) and os.path.islink(part):
+                links.append(part)
+                target = os.readlink(part)
+                names += (name for name in reversed(target.split("/")) if name not in ("", os.curdir))
+                real = "" if target.startswith("/") else real
+            else:
+                real = part
+        return [*filter(self._covers, links), real or "/"]
+
+    def _load_ahead(self, path: str, need: Need) -> None:
+        """Ask about a whole path at once, instead of taking a round trip for each of its parts."""
+        if os.pardir not in path.split("/") and self._covers(path):
+            has_content = path in self._versions and path not in self._placeholders
+            self._catalogue.load(self._strip(path), Need.STATUS if has_content or os.path.isfile(path) else need)
+
+    def _compare(self, path: str) -> None:
+        """Bring a path up to date. Its parents have been compared already."""
+        directory = os.path.dirname(path)
+        parent = self._versions.get(directory)
+        is_callers = parent is None or parent.is_directory or parent.refusal
+        node = self._catalogue.find(self._strip(path)) if is_callers and directory not in self._listed else MISSING
+        old = self._versions.get(path)
+        if old is None:
+            self._index(path)
+        if old is None or old.stamp != node.stamp or old.is_recent:
+            self._set_version(path, node)
+            is_same_file = path in self._changed or (old is not None and old.inode == node.inode)
+            if path not in self._own:
+                self._create(path, node, is_open=is_same_file and path in self._open)
+        self._compared.add(path)
+
+    def _index(self, path: str) -> None:
+        self._members[os.path.dirname(path)].add(path)
+        for name in (path, path + MEMBERS):
+            self._by_key[build_key(Use.READ, self._encode(name))].append(name)
+        if os.path.lexists(path):
+            self._own.add(path)
+
+    def _set_version(self, path: str, node: Node) -> None:
+        self._versions[path] = replace(node, data=None, names=None, members=None)
+
+    def _create(self, path: str, node: Node, *, is_open: bool) -> None:
+        """Replace what the disk has. An open file keeps its inode, and an initializer may have made a directory."""
+        if not (node.is_directory and os.path.isdir(path) and not os.path.islink(path)):
+            self._forget(path)
+            _remove(self._locate_original(path))
+            if not (node.is_file and is_open and os.path.isfile(path)):
+                _remove(path)
+        if node.is_directory:
+            os.makedirs(path, exist_ok=True)
+            os.makedirs(self._locate_original(path), exist_ok=True)
+        elif node.target:
+            target = os.fsdecode(node.target)
+            os.symlink(self._prefix + target if target.startswith("/") else target, path)
+        elif node.is_file:
+            self._write_placeholder(path)
+        elif node.mode:
+            os.mkfifo(path)  # it only appears in listings
+
+    def _forget(self, path: str) -> None:
+        """Note that a path is about to go, with everything below it."""
+        self._changed.pop(path, None)
+        self._placeholders.discard(path)
+        self._sizes.pop(path, None)
+        for member in self._members.get(path, ()):
+            self._versions[member] = MISSING
+            self._forget(member)
+
+    def _check_refusal(self, path: str, need: Need) -> None:
+        """Allow only a test of a withheld file or directory. A directory may also be opened, but not listed."""
+        node = self._versions[path]
+        if not node.refusal or path in self._own or node.is_directory:
+            return
+        if need is not Need.STATUS or not node.is_file:
+            raise Withheld(path, node.refusal)
+
+    def _list(self, path: str) -> None:
+        if path in self._listed or not self._versions[path].is_directory:
+            return
+        node = self._catalogue.find(self._strip(path), Need.MEMBERS)
+        if node.refusal:
+            raise Withheld(path, node.refusal)
+        if node.members is None:
+            raise OSError("it was removed during the call")
+        members = self._members[path].union(f"{path}/{os.fsdecode(name)}" for name in node.members)
+        for member in filter(self._covers, members - self._compared):
+            self._compare(member)
+        self._set_version(path, node)
+        self._listed.add(path)
+
+    def _write_placeholder(self, path: str) -> None:
+        self._placeholders.add(path)
+        with _rewrite(path, self._versions[path]) as descriptor:
+            os.ftruncate(descriptor, self._versions[path].size_bytes)
+
+    def _allocate(self, path: str) -> None:
+        """Give a placeholder the space that its file takes, because its status shows that to programs such as du."""
+        node = self._versions[path]
+        size_bytes = min(node.size_bytes, node.allocated_bytes)
+        if size_bytes and path not in self._sizes:
+            self._reserve(path, size_bytes)
+            with _rewrite(path, node) as descriptor:
+                os.ftruncate(descriptor, node.size_bytes)
+                os.posix_fallocate(descriptor, 0, size_bytes)
+
+    def _fill(self, path: str) -> None:
+        self._reserve(path, self._versions[path].size_bytes)
+        node = self._catalogue.find(self._strip(path), Need.CONTENT)
+        if node.refusal:
+            raise Withheld(path, node.refusal)
+        if not node.is_file:
+            raise OSError("it was removed during the call")
+        with (
+            self._catalogue.open(self._strip(path), node) as source,
+            _rewrite(path, node) as descriptor,
+            open(descriptor, "wb", closefd=False) as target,
+        ):
+            shutil.copyfileobj(source, target)
+        self._set_version(path, node)
+        self._placeholders.remove(path)
+
+    def _reserve(self, path: str, size_bytes: int) -> None:
+        if size_bytes + _RESERVED_BYTES > shutil.disk_usage(path).free:
+            raise OSError(errno.ENOSPC, "the host's disk has no room for it")
+        self._sizes[path] = size_bytes
+        self._added_bytes += size_bytes
+
+    def _keep_original(self, path: str) -> None:
+        if path in self._changed:
+            return
+        if self._versions[path].target:
+            raise Withheld(path, "it is a link, which a host may not change")
+        original = self._locate_original(path)
+        if os.path.isdir(path):
+            os.makedirs(original, exist_ok=True)
+        elif os.path.isfile(path):
+            os.makedirs(os.path.dirname(original), exist_ok=True)
+            shutil.copy2(path, original)
+        self._changed[path] = next(self._numbers)
+
+    def _locate_original(self, path: str) -> str:
+        return self._prefix + ORIGINALS_LAYER + self._strip(path)
+
+    def _strip(self, path: str) -> str:
+        return path.removeprefix(self._prefix)
+
+    def _encode(self, path: str) -> bytes:
+        return os.fsencode(self._strip(path))
+
+
+@contextlib.contextmanager
+def _rewrite(path: str, node: Node) -> Iterator[int]:
+    """Yield the descriptor of an emptied file, and then set its mode and time. Programs notice if its inode changes."""
+    with contextlib.suppress(FileNotFoundError):
+        os.chmod(path, 0o600)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+    try:
+        yield descriptor
+        os.fchmod(descriptor, node.mode & 0o777 | stat.S_IRUSR)
+        os.utime(descriptor, ns=(node.modified_ns, node.modified_ns))
+    finally:
+        os.close(descriptor)
+
+
+def _remove(path: str) -> None:
+    if os.path.isdir(path) and not os.path.islink(path):
+        shutil.rmtree(path)
+    elif os.path.lexists(path):
+        os.unlink(path)
