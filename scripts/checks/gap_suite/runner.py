@@ -41,7 +41,7 @@ _VARIABLES = {
 _INDEX_PREFIXES = ("PIP_", "UV_", "SSL_", "REQUESTS_CA_", "HTTPS_PROXY")
 #: Only these remain in a home's ``.cache``. Libraries must create their caches in every run.
 _KEPT_CACHES = ("task-swarm", "uv")
-_SWARM = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from swarm.cli.swarm import main; sys.exit(main())"
+SWARM = f"import sys; sys.path.insert(0, {str(ROOT)!r}); from swarm.cli.swarm import main; sys.exit(main())"
 _TIMEOUT_S = 1200
 
 
@@ -65,7 +65,7 @@ class Runner:
     def prepare(self) -> None:
         """Build the environment, the inputs and the static program, unless they are up to date."""
         built = self._cache / "built"
-        stamp = built / _digest_files([_HERE / "make_data.py", _HERE / "static.go"], " ".join(_PACKAGES))
+        stamp = built / digest_files([_HERE / "make_data.py", _HERE / "static.go"], " ".join(_PACKAGES))
         if stamp.exists():
             return
         for directory in (built, self._cache / "expected"):
@@ -83,7 +83,7 @@ class Runner:
 
     def load_expected(self, suite: str) -> dict[str, Outcome]:
         """Return the outcomes under ``python``. They are kept until the programs change."""
-        path = self._cache / "expected" / _digest_files([Path(__file__), *_list_files(_PROGRAMS)], suite)
+        path = self._cache / "expected" / digest_files([Path(__file__), *list_files(_PROGRAMS)], suite)
         if not path.exists():
             run = self._run([self._python], suite, self.list_checks(suite), log=f"{suite}-python")
             assert run.exit_code == 0, run.stderr
@@ -95,35 +95,16 @@ class Runner:
         return {fields["name"]: Outcome(**fields) for fields in json.loads(path.read_text())}
 
     def run_with_host(self, suite: str, names: Sequence[str], mode: Mode, configuration: Configuration) -> Run:
-        with self._open_lab(mode) as lab, tempfile.TemporaryDirectory(prefix="survey-") as temporary:
-            argv = [sys.executable, "-P", "-c", _SWARM, "python", "--on", "lab1", *configuration.options]
+        shared = [self._home, self._cache / "built/venv", ROOT, sys.prefix, sys.base_prefix]
+        with open_host(self._cache, mode, shared) as lab, tempfile.TemporaryDirectory(prefix="survey-") as temporary:
+            argv = [sys.executable, "-P", "-c", SWARM, "python", "--on", "lab1", *configuration.options]
             if mode is Mode.NETWORK:
                 argv += ["--grant", "network"]
             base = temporary if configuration.uses_tmp and mode is Mode.IN_PLACE else ""
             return self._run(argv, suite, names, log=f"{suite}-{mode}-{configuration.name}", base=base, lab=lab)
 
-    @contextlib.contextmanager
-    def _open_lab(self, mode: Mode) -> Iterator[Lab]:
-        with tempfile.TemporaryDirectory(prefix="swarm-gaps-") as directory, open_lab(Path(directory)) as lab:
-            (lab.directory / "host-lab1").mkdir()
-            for link, name in (("home-shared", "host-home"), ("host-lab1/var-tmp", "host-disk")):
-                (self._cache / name).mkdir(exist_ok=True)
-                (lab.directory / link).symlink_to(self._cache / name)
-            _clear_home(self._cache / "host-home")
-            shared = [self._home, self._cache / "built/venv", ROOT, sys.prefix, sys.base_prefix]
-            lab.add_host(
-                "lab1",
-                cores=1,
-                has_python=True,
-                has_bubblewrap=True,
-                has_user_namespaces=mode is not Mode.NO_SANDBOX,
-                sees=shared if mode is Mode.IN_PLACE else (),
-                daemons=["mount -t tmpfs tmp /tmp"],  # otherwise, it is on the same device as the shared directories
-            )
-            yield lab
-
     def _create_files(self, base: Path, names: Sequence[str]) -> None:
-        _clear_home(self._home)
+        clear_home(self._home)
         shutil.copytree(_PROGRAMS, self._work, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy2(self._cache / "built/static", self._work / "tools")
         shutil.copytree(self._cache / "built/data", base / "data")
@@ -148,11 +129,7 @@ class Runner:
         """Run some checks. ``base`` is the directory of their data, if that is not the working directory."""
         directory = self._work / base
         self._create_files(directory, names)
-        search_path = [str(self._python.parent), "/usr/bin", "/bin"]
-        if lab is not None:
-            search_path.insert(1, str(lab.directory / "bin"))
-        variables = {name: value for name, value in os.environ.items() if name.upper().startswith(_INDEX_PREFIXES)}
-        variables |= {**_VARIABLES, "HOME": str(self._home), "PATH": ":".join(search_path)}
+        variables = _VARIABLES | list_variables(self._python, self._home, lab)
         log_path = self._cache / f"logs/{log}.txt"
         log_path.parent.mkdir(exist_ok=True)
         posts: list[str] = []
@@ -162,18 +139,47 @@ class Runner:
             streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": stderr}
             done = subprocess.run(command, cwd=self._work, env=variables, timeout=_TIMEOUT_S, check=False, **streams)
         run = Run(done.returncode, {}, log_path.read_text())
-        files = _list_files(Path(base or self._home))
+        files = list_files(Path(base or self._home))
         for line in done.stdout.splitlines():
             outcome = Outcome(**json.loads(line))
             own_files = [path for path in files if outcome.name in path.parts]
-            outcome.files = {os.path.relpath(path, directory): _digest_files([path]) for path in own_files}
+            outcome.files = {os.path.relpath(path, directory): digest_files([path]) for path in own_files}
             outcome.posts = sorted(post for post in posts if post.startswith(f"/{outcome.name}/"))
             outcome.stderr = run.stderr.partition(f"--- {outcome.name}\n")[2].partition("--- ")[0]
             run.outcomes[outcome.name] = outcome
         return run
 
 
-def _list_files(directory: Path) -> list[Path]:
+@contextlib.contextmanager
+def open_host(cache: Path, mode: Mode, shared: Sequence[str | Path] = ()) -> Iterator[Lab]:
+    """Start a lab whose host ``lab1`` keeps its disks in a cache. In place, it sees the shared directories."""
+    with tempfile.TemporaryDirectory(prefix="swarm-gaps-") as directory, open_lab(Path(directory)) as lab:
+        (lab.directory / "host-lab1").mkdir()
+        for link, name in (("home-shared", "host-home"), ("host-lab1/var-tmp", "host-disk")):
+            (cache / name).mkdir(exist_ok=True)
+            (lab.directory / link).symlink_to(cache / name)
+        clear_home(cache / "host-home")
+        lab.add_host(
+            "lab1",
+            cores=1,
+            has_python=True,
+            has_bubblewrap=True,
+            has_user_namespaces=mode is not Mode.NO_SANDBOX,
+            sees=shared if mode is Mode.IN_PLACE else (),
+            daemons=["mount -t tmpfs tmp /tmp"],  # otherwise, it is on the same device as the shared directories
+        )
+        yield lab
+
+
+def list_variables(python: Path, home: Path, lab: Lab | None) -> dict[str, str]:
+    search_path = [str(python.parent), "/usr/bin", "/bin"]
+    if lab is not None:
+        search_path.insert(1, str(lab.directory / "bin"))
+    variables = {name: value for name, value in os.environ.items() if name.upper().startswith(_INDEX_PREFIXES)}
+    return variables | {"HOME": str(home), "PATH": ":".join(search_path)}
+
+
+def list_files(directory: Path) -> list[Path]:
     files = []
     for parent, directories, names in os.walk(directory):
         directories[:] = set(directories) - {".cache", ".local", "__pycache__"}
@@ -181,11 +187,11 @@ def _list_files(directory: Path) -> list[Path]:
     return sorted(files)
 
 
-def _digest_files(paths: Sequence[Path], salt: str = "") -> str:
+def digest_files(paths: Sequence[Path], salt: str = "") -> str:
     return hashlib.sha256(salt.encode() + b"".join(path.read_bytes() for path in paths)).hexdigest()[:16]
 
 
-def _clear_home(home: Path) -> None:
+def clear_home(home: Path) -> None:
     for path in [*home.glob("*"), *home.glob(".cache/*")]:
         if not path.is_dir():
             path.unlink()
