@@ -58,7 +58,7 @@ PROGRAMS = (
     Program("astropy", "astronomy", Files.PYTHON, "subtract_sky.py night.ini", 3),
     Program("sacremoses", "language", Files.NONE, "sacremoses -q -j 2 tokenize", 120, stdin="corpus.txt"),
     Program("pyrodigal", "genomics", Files.NONE, "pyrodigal -i contigs.fna -p meta -j 4 --pool process", 0.7),
-    Program("photutils", "astronomy", Files.NONE, "deblend_stars.py {size}", 25),
+    Program("photutils", "astronomy", Files.NONE, "deblend_stars.py {size}", 12),
     Program("mesa", "sociology", Files.NONE, "sweep_segregation.py {size}", 4),
     Program("salib", "epidemiology", Files.NONE, "rank_parameters.py {size}", 1),
     Program("pymoo", "engineering", Files.NONE, "tune_suspension.py {size}", 0.4),

@@ -21,6 +21,7 @@ from uv import find_uv_bin
 from scripts.checks.gap_suite.runner import SWARM, clear_home, digest_files, list_files, list_variables
 from scripts.checks.whole_suite.catalog import PACKAGES, Program
 from tests.acceptance.lab_hosts import Lab
+from tests.acceptance.lab_hosts.caller import count_calls
 from tests.tied import tied
 
 _HERE = Path(__file__).parent
@@ -39,8 +40,7 @@ class Run(NamedTuple):
     @property
     def host_calls(self) -> int:
         """The number of calls that the summary attributes to the host."""
-        match = re.search(r"(\d[\d,]*) (?:calls? ran )?on lab1", " ".join(self.stderr.split()))
-        return int(match[1].replace(",", "")) if match else 0
+        return count_calls(self.stderr.splitlines()).get("lab1", 0)
 
     def list_differences(self, expected: Run) -> list[str]:
         differences = sorted({path for path, _ in self.files.items() ^ expected.files.items()})
@@ -136,7 +136,7 @@ class Runner:
             process = psutil.Popen(
                 command, cwd=study, env=self._list_variables(lab), stdin=stdin, stdout=out, stderr=err
             )
-        exit_code = _wait(process, slowdown)
+        exit_code = _wait(process, slowdown, lab)
         took_s = time.monotonic() - started_at
         paths = [path for path in list_files(self._home) if path.name != program.log]
         files = {os.path.relpath(path, study): digest_files([path]) for path in paths}
@@ -146,15 +146,29 @@ class Runner:
         return Run(exit_code, text, errors.read_text(), files, took_s)
 
 
-def _wait(program: psutil.Popen, slowdown: float) -> int:
+def _wait(program: psutil.Popen, slowdown: float, lab: Lab | None) -> int:
+    restored_at = 0.0
     deadline = time.monotonic() + _TIMEOUT_S
     while program.poll() is None and time.monotonic() < deadline:
         time.sleep(_SLICE_S)
+        if lab is not None and time.monotonic() - restored_at > 1:
+            restored_at = time.monotonic()
+            _restore_priority(lab)
         if slowdown > 1:
             _pause_pool(program, (slowdown - 1) * _SLICE_S)
     if program.poll() is None:
         program.kill()
     return int(program.wait())
+
+
+def _restore_priority(lab: Lab) -> None:
+    """Undo the low priority of the host's calls. Unlike a real host, this one competes for the caller's cores."""
+    for process in psutil.Process(lab.hosts["lab1"].pid).children(recursive=True):
+        with contextlib.suppress(OSError, psutil.Error):
+            if process.nice():
+                for thread in process.threads():
+                    os.setpriority(os.PRIO_PROCESS, thread.id, 0)
+                Path(f"/proc/{process.pid}/autogroup").write_text("0")
 
 
 def _pause_pool(program: psutil.Popen, pause_s: float) -> None:
