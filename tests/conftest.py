@@ -21,6 +21,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from swarm.privacy import known
+from tests.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
 from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_exhaustive, is_long, may_have_tests
 from tests.unsynced import skip_ledger_syncs
@@ -76,6 +77,18 @@ def _clean_logs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         root.removeHandler(handler)
     root.setLevel(level)
     structlog.reset_defaults()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _fork_parsers() -> Iterator[None]:
+    """Start the parsers' fork server before any test can count it among its own processes."""
+    if not hasattr(os, "pidfd_open"):  # as in conda-forge's builds of Python
+        yield
+        return
+    fork_parsers()
+    with running_parser_server() as address, pytest.MonkeyPatch.context() as patch:
+        patch.setenv(SERVER_VARIABLE, address)
+        yield
 
 
 @pytest.fixture(scope="session")

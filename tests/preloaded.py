@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.acceptance.netns import Namespace
+from tests.forked_parsers import fork_parsers
 from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 from tests.unsynced import skip_ledger_syncs
@@ -50,7 +51,9 @@ PRELOADED_MODULES: Final = (
     *("swarm.local", "swarm.crawler.executors.crawl"),
     *("swarm.crawler.executors.exchange", "swarm.crawler.extract.xpath"),
     *("anyio._backends._asyncio", "anyio._backends._trio", "eth_hash.backends.pycryptodome"),
-    *("eth_account", "httpcore", "psycopg", "redis"),
+    *("swarm.cli.commands", "swarm.cli.crawling.crawl", "swarm.cli.crawling.crawl_run", "swarm.cli.jobs.show"),
+    *("swarm.cli.worker.display", "swarm.worker.code.executor", "rendezvous.chain.reconcile"),
+    *("alembic.command", "eth_account", "httpcore", "psycopg", "redis", "uvloop"),
 )
 MESSAGE_BYTES: Final = 1024**2
 _PR_SET_PDEATHSIG: Final = 1
@@ -197,13 +200,15 @@ def _exit_early(exit_codes: list[object]) -> None:
 
 def main() -> int | None:
     """Run the fork server or, in a forked child, the requested program."""
+    gc.disable()
     for module in PRELOADED_MODULES:
         importlib.import_module(module)
     if "PYTEST_VERSION" in os.environ:  # benchmarks use this server too
         skip_ledger_syncs()
+        fork_parsers()
     assert len(os.listdir("/proc/self/task")) == 1, "an import started a thread, which would not survive a fork"
-    gc.collect()
     gc.freeze()  # keeps the collector from touching copy-on-write pages
+    gc.enable()
     request = _serve(socket.socket(fileno=int(sys.argv[1])))
     if request is None:
         return 0
