@@ -30,8 +30,9 @@ from swarm.executors.base import Executor
 from swarm.executors.families import get_family
 from swarm.executors.registry import BUILT_IN, Executors
 from swarm.formatting.terminal import escape_line
-from swarm.net.byte_counts import ByteCounter, count_bytes
+from swarm.net.byte_counts import ByteCounter
 from swarm.net.certificates import trust_certificates
+from swarm.net.counted_sockets import count_bytes
 from swarm.process.logs import configure_fallback
 from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity

@@ -1,8 +1,9 @@
-"""A plain local crawl imports nothing that only other features need."""
+"""A plain local crawl and a private root import nothing that only other features need."""
 
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 from pathlib import Path
 
@@ -33,3 +34,8 @@ def test_plain_crawl_imports_no_slow_module(scene: Scene) -> None:
     imported = {name for log in logs for name in re.findall(r"(?m)^import '(\S+)'", log.read_text())}
     assert {"swarm.local", "rendezvous.root", "swarm.worker.run"} <= imported
     assert sorted(imported & SLOW_MODULES) == []
+
+
+def test_private_root_does_not_import_trio() -> None:
+    program = "import sys, rendezvous.private_root; print('trio' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import h11
 import trio
 
-from swarm.net.byte_counts import count_bytes
+from swarm.net.counted_sockets import count_bytes
 from swarm.net.proxy import find_proxy, proxy_of
 
 __all__: list[str] = []

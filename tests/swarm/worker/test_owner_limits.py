@@ -15,7 +15,8 @@ from trio.testing import MockClock
 
 from swarm.errors import ConfigurationError
 from swarm.formatting.hours import parse_window
-from swarm.net.byte_counts import ByteCounter, count_bytes
+from swarm.net.byte_counts import ByteCounter
+from swarm.net.counted_sockets import count_bytes
 from swarm.process.settings import load
 from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.web.capture import TaskDeclined
