@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import importlib.util
 import os
 import platform
 import shutil
@@ -23,7 +24,16 @@ __all__: list[str] = []
 _DESCRIBE: Final = """import json, os, platform, sys
 print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
 _LIST_TIMEOUT_S: Final = 30.0
-IMPORT_RUNTIME: Final = "import swarm.functions.child, swarm.dropin.guest.runner"
+#: A program that imports the modules of a child, including both observers. The second needs Linux and ctypes.
+IMPORT_RUNTIME: Final = """import contextlib, gc, sys
+gc.disable()
+import swarm.functions.child, swarm.dropin.guest.runner, swarm.functions.observer
+if sys.platform == "linux":
+    with contextlib.suppress(ImportError):
+        import swarm.functions.supervised
+gc.freeze()"""
+#: The files that it compiles last. The worker itself imports neither.
+_OBSERVER_FILES: Final = ("functions/observer.py", "functions/supervised.py")
 
 
 class Python(msgspec.Struct, frozen=True, array_like=True):
@@ -75,7 +85,16 @@ def list_runtime() -> list[Path]:
 
 def cache_runtime() -> None:
     """Write the bytecode of a child's modules if it is missing. A sandbox cannot, so each would compile them again."""
-    subprocess.run([sys.executable, "-P", "-c", IMPORT_RUNTIME], capture_output=True, check=False)
+    if not all(map(_is_compiled_since_upgrade, _OBSERVER_FILES)):
+        subprocess.run([sys.executable, "-P", "-c", IMPORT_RUNTIME], capture_output=True, check=False)
+
+
+def _is_compiled_since_upgrade(file: str) -> bool:
+    bytecode = importlib.util.cache_from_source(str(locate_module("swarm") / file))
+    try:
+        return os.stat(bytecode).st_ctime_ns > int(stamp_runtime())
+    except OSError:
+        return False
 
 
 def copy_pure_modules(directory: Path) -> None:
