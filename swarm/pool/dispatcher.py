@@ -322,7 +322,8 @@ class Dispatcher:
 
     def _send_cancellations(self, session: Session) -> None:
         calls = [self._cancelled.popleft() for _ in range(len(self._cancelled))]
-        session.run.client.cancel_tasks([call.task_id for call in calls if call.task_id is not None])
+        if tasks := [call.task_id for call in calls if call.task_id is not None]:
+            session.run.client.cancel_tasks(tasks)  # even an empty list would cost a round trip to the broker
         for call in calls:
             self._forget(call)
 

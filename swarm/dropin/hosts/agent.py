@@ -166,6 +166,8 @@ class _Agent:
         return f"http://127.0.0.1:{listener.getsockname()[1]}"
 
     def _forward(self, connection: socket.socket) -> None:
+        # asyncio omits this for a socket of create_server. A second small write would then wait 40 ms for an ACK.
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         opening = asyncio.ensure_future(asyncio.open_connection(sock=connection))
         opening.add_done_callback(lambda _: self._link.forward(opening.result()))
 
