@@ -21,7 +21,6 @@ from uv import find_uv_bin
 from scripts.checks.gap_suite.runner import SWARM, clear_home, digest_files, list_files, list_variables
 from scripts.checks.whole_suite.catalog import PACKAGES, Program
 from tests.acceptance.lab_hosts import Lab
-from tests.acceptance.lab_hosts.caller import count_calls
 from tests.tied import tied
 
 _HERE = Path(__file__).parent
@@ -40,7 +39,8 @@ class Run(NamedTuple):
     @property
     def host_calls(self) -> int:
         """The number of calls that the summary attributes to the host."""
-        return count_calls(self.stderr.splitlines()).get("lab1", 0)
+        match = re.search(r"(\d[\d,]*) (?:calls? ran )?on lab1", " ".join(self.stderr.split()))
+        return int(match[1].replace(",", "")) if match else 0
 
     def list_differences(self, expected: Run) -> list[str]:
         differences = sorted({path for path, _ in self.files.items() ^ expected.files.items()})
