@@ -245,7 +245,7 @@ class _DigestingPickler(DescribingPickler):
 
     def reducer_override(self, value: Any) -> Any:
         reduced = super().reducer_override(value)
-        if type(value) is _CACHED_FUNCTION and value.cache_info().currsize:
+        if is_filled_cache(value):
             return list, (), [one for one in gc.get_referents(value) if type(one) is dict]
         if type(value).__name__ == "memmap" and value.filename:  # pickling would read all of it into memory
             whole = value.base if type(value.base) is type(value) else value
@@ -413,6 +413,11 @@ def list_hooks(kind: Any) -> list[FunctionType]:
     """Return the methods that pickle or load the instances of a class, and that are written in Python."""
     hooks = [getattr(kind, name, None) for name in _HOOKS if not issubclass(kind, type)]
     return [hook for hook in hooks if type(hook) is FunctionType]
+
+
+def is_filled_cache(value: Any) -> bool:
+    """Return whether a value is a function for which ``functools`` has cached results."""
+    return type(value) is _CACHED_FUNCTION and value.cache_info().currsize > 0
 
 
 def is_definition(value: object) -> bool:

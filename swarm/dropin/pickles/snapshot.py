@@ -22,7 +22,15 @@ from typing import Any, Final, NamedTuple, cast
 
 from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import is_named_type
-from swarm.dropin.encoding.pickling import CLASS_IDS, MAIN, Pickler, is_definition, is_harmless, track_class
+from swarm.dropin.encoding.pickling import (
+    CLASS_IDS,
+    MAIN,
+    Pickler,
+    is_definition,
+    is_filled_cache,
+    is_harmless,
+    track_class,
+)
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
@@ -71,12 +79,16 @@ class Snapshot:
 
     Attributes:
         initializer: The pool's initializer and its arguments, if it has one.
+        filled_caches: The IDs of the globals that have cached results.
         is_inherited: The keeper has the values that the own lane's forks have.
         is_reforked: The pool replaces its processes, so later ones inherit later values.
     """
 
     def __init__(self) -> None:
         self.namespaces: Final = {name: _copy_globals(name) for name in _list_own_modules()}
+        self.filled_caches: Final = {
+            id(one) for names in self.namespaces.values() for one in filter(is_filled_cache, names.values())
+        }
         self.initializer: object = None
         self.keeper: Keeper | None = None
         self.is_inherited = False

@@ -7,7 +7,7 @@ import operator
 import pkgutil
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -92,6 +92,7 @@ class Imitation:
             if not self._pool.processes.is_loky:
                 self._definitions.check_reducers()
                 self._check_effects()
+        self._check_values()
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse(reasons.OWN_SOURCE)
         if "current_process" in self._state.names and self._pool.processes.is_dill:
@@ -136,6 +137,17 @@ class Imitation:
             raise
         except Exception as exc:  # noqa: BLE001 -- the program's objects may raise anything
             self._refuse(reasons.UNCHECKED_CODE.about(type(exc).__name__))
+
+    def _check_values(self) -> None:
+        """Check for state that no source shows, because compiled code keeps or changes it."""
+        processes = self._pool.processes
+        # One worker is no faster than one local process, so a mere doubt is enough. It does not justify a warning.
+        is_serial = processes.max_workers == 1 and self._pool.placement.falls_back
+        for key, value in self._state.values.items():
+            if processes.is_fork and id(value) in self._state.snapshot.filled_caches:
+                self._refuse(reasons.FILLED_CACHE.about(key))
+            if is_serial and not issubclass(type(value), Hashable) and not key.name.endswith("__"):
+                self._refuse(reasons.MUTABLE_GLOBAL.about(key))
 
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
