@@ -92,6 +92,8 @@ class LocalRecorder(FileRecorder):
         self.writes: Final = WriteCounter(budget)
         #: The files that the task has changed, but that are not its outputs, such as bytecode.
         self._changed: Final[set[bytes]] = set()
+        #: The files that it has created through Python, and has not removed in that way.
+        self._created: Final[set[str]] = set()
         #: The files whose writes are counted as they happen, because their sizes say nothing about those.
         self._measured: Final[set[str]] = set()
         self.printing: Final = Printing(budget)
@@ -153,6 +155,7 @@ class LocalRecorder(FileRecorder):
         self._task = task
         self.directories.clear()
         self._changed.clear()
+        self._created.clear()
         self.has_commands = False
         self._forget_events()
 
@@ -166,6 +169,8 @@ class LocalRecorder(FileRecorder):
 
     def count_surplus(self, written: Iterable[bytes]) -> float:
         """Return how much more the task has written than its known outputs explain. Call this once."""
+        if self.has_commands and not all(posix.access(path, os.F_OK) for path in list(self._created)):
+            return math.nan  # a command can move a file anywhere without a write
         unknown_bytes = self.writes.count_unknown() - self.printing.written_bytes
         if not unknown_bytes:
             return 0
@@ -269,6 +274,7 @@ class LocalRecorder(FileRecorder):
     def _note_removal(self, file: Any, directory: int | None = None) -> None:
         """Count a file that is about to lose its content, if the task has written that."""
         path = _locate(file, directory)
+        self._created.discard(path)
         is_changed = path in self._named and self._named[path] != identify(os.fsencode(path), math.inf)
         if is_changed or self._has_written(path) or find_root(path, self._temporary):
             self._count_version(os.fsencode(self._resolve(path)))
@@ -340,6 +346,10 @@ class LocalRecorder(FileRecorder):
         if operation is Operation.CONNECT and not path.endswith("-journal"):  # see HeldFiles
             self.databases.add(self._resolve(path))
             self._measured.add(self._resolve(path))
+        if operation in (Operation.CREATE, Operation.REPLACE):
+            self._created.add(path)
+        elif operation is Operation.MOVE:
+            self._created.discard(path)
         if operation in _OVERWRITING:
             self._overwritten.add(path)
         self._add_write(operation, path)

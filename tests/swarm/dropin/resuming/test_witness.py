@@ -172,7 +172,7 @@ KNOWN_WRITES = [
     "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected')",
     "run_sql('create table if not exists a (b); insert into a values (1)')",
     "with tempfile.TemporaryFile() as file: file.write(b'text')",
-    "with tempfile.NamedTemporaryFile() as file: save(file.name)",
+    "with tempfile.NamedTemporaryFile() as file: os.system(f'cp main.py {file.name}')",
     "with tempfile.TemporaryDirectory() as top: save(f'{top}/part')",
     "multiprocessing.SimpleQueue().put(1); greet(); in_thread(greet)",
 ]
@@ -188,6 +188,7 @@ def test_one_byte_in_an_unknown_file_prevents_reuse_whatever_else_a_call_writes(
     ]
     unknown = [f"{known}; {write}" for known in KNOWN_WRITES for write in hidden]
     unknown += ["libc.write(1, b'1', 1)", f"run_sql('vacuum into \"{elsewhere}/base\"')"]
+    unknown.append("open('part', 'w').write('text'); os.system('mv part $FAR')")
     calls = [*KNOWN_WRITES, *unknown]
     records = [Started(0, {}), *record(*calls, before=WRITERS)]
     tasks = load(records)
