@@ -423,12 +423,15 @@ class LocalRecorder(FileRecorder):
                 continue
             if after != before:
                 self._changed.add(os.fsencode(self._resolve(path)))
-            # A file that is older than the run, or that Python has read, may have been changed by the user instead.
-            is_new = before in (None, ABSENT) or (before and before.changed_ns >= self._started_ns)
-            if after != before and is_new and not self.observations.has_read(path):
-                self.add_output(path, is_appended=False)
-            else:
-                self._add_observation(kind, path)
+                if self._is_output(path, before):
+                    self.add_output(path, is_appended=False)
+                    continue
+            self._add_observation(kind, path)
+
+    def _is_output(self, path: str, before: Identity | None) -> bool:
+        """Judge a changed file. The user may have edited one that is older than the run, or that Python has read."""
+        is_new = before is None or before == ABSENT or before.changed_ns >= self._started_ns
+        return is_new and not self.observations.has_read(path)
 
     def _has_written(self, path: str) -> bool:
         return self._task is not None and self._written.get(os.fsencode(self._resolve(path))) == self._task

@@ -83,7 +83,8 @@ class WriteCounter:
         logs = [getattr(handler(), "stream", None) for handler in vars(logging)["_handlerList"]]
         for value in (*logs, *vars(sys.modules["__main__"]).values()):
             if value is not sys.stdout and value is not sys.stderr:
-                self.watch_file(value)
+                with contextlib.suppress(OSError, TypeError):  # its descriptor is closed, or its class has no hash
+                    self.watch_file(value)
 
     def start_task(self) -> None:
         self.by_inode.clear()
