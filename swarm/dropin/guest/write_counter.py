@@ -174,19 +174,30 @@ class WriteCounter:
         if not self._budget.is_spent:  # the attributes are released in their order
             vars(owner).update(_id=handle, _last_reference=_LastReference(handle, self))
 
-    def _derive(self, base: type) -> Any:
+    def _derive(self, base: Any) -> Any:
         """Return a subclass whose methods are measured, because those of SQLite's classes cannot be replaced."""
-        derived = type(base.__name__, (base,), {"__module__": base.__module__, "__slots__": ()})
+        derived: Any = type(base.__name__, (base,), {"__module__": base.__module__, "__slots__": ()})
         for name in vars(base).keys() & _SQLITE_METHODS:
             setattr(derived, name, self._measure(getattr(base, name), self._is_database_write))
             self._budget.on_spent.append(functools.partial(delattr, derived, name))
+        execute = base.execute
+        measured = derived.execute
+        is_cursor = hasattr(base, "connection")
+
+        def execute_quickly(owner: Any, statement: str, values: Any = (), /) -> Any:
+            """Skip the measurement, which takes longer than most statements, if SQLite will only use its cache."""
+            self._budget.spend(EVENT_S)
+            connection = owner.connection if is_cursor else owner
+            verb = str(statement).lstrip()[:6].lower()
+            if verb == "select" or (verb in ("insert", "update", "delete") and connection.in_transaction):
+                return execute(owner, statement, values)
+            return measured(owner, statement, values)
+
+        derived.execute = execute_quickly
         return derived
 
     def _is_database_write(self, _owner: object, statement: object = None, *_args: object) -> bool:
-        self._budget.spend(EVENT_S)
         if isinstance(statement, str):
-            if statement.startswith(("select", "SELECT")) and ";" not in statement:
-                return False
             self._has_other_database |= bool(_OTHER_DATABASE.search(statement))
         return not self._has_other_database
 
