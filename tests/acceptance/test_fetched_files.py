@@ -1,0 +1,148 @@
+"""Programs on added SSH hosts of another user, without --read or --files."""
+
+import shutil
+import sys
+
+import pytest
+
+from tests.acceptance.lab_hosts import open_lab
+from tests.acceptance.lab_hosts.caller import Caller
+from tests.acceptance.test_hosts import run
+
+
+@pytest.fixture(scope="module")
+def prepared(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("fetched")
+    with open_lab(directory / "lab") as lab:
+        lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
+        lab.add_host("other", has_python=True, has_bubblewrap=True, cores=1)
+        lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
+        caller = Caller(directory, lab.variables, files=4)
+        caller.add_host("box")
+        caller.add_host("strict")
+        yield caller
+
+
+@pytest.fixture
+def caller(prepared):
+    shutil.rmtree(prepared.directory / "out", ignore_errors=True)
+    return prepared
+
+
+@pytest.mark.parametrize("host", ["box", "strict"])
+def test_seeded_operations_on_paths_give_the_results_of_python(caller, host):
+    expected, _ = caller.run_plain("operations.py", "20")
+
+    done = run(caller, "--on", host, "--no-local", "operations.py", "20")
+
+    assert done.stdout.splitlines() == expected.splitlines(), done.stderr
+    assert "gap" not in done.stderr
+
+
+STATEFUL = """
+import importlib, mmap, multiprocessing, os, pathlib, sqlite3, subprocess, tempfile
+
+def start():
+    global log, weights, database
+    log = open("out/log", "a", buffering=1)
+    weights = mmap.mmap(os.open("out/weights", os.O_RDONLY), 0, prot=mmap.PROT_READ)
+    database = sqlite3.connect("out/table.db")
+
+def work(number, scratch):
+    log.write(f"{number}\\n")
+    pathlib.Path(scratch, f"{number}.txt").write_text(pathlib.Path("../survey/name.txt").read_text())
+    script = pathlib.Path(f"out/tool{number}.py")
+    script.write_text("#!/bin/sh\\necho ran")
+    script.chmod(0o755)
+    plugin = importlib.import_module(pathlib.Path("../survey/name.txt").read_text())
+    return weights[:], database.execute("select count(*) from t").fetchall(), plugin.VALUE
+
+os.mkdir("out")
+pathlib.Path("out/weights").write_text("0")
+own = sqlite3.connect("out/table.db", isolation_level=None)
+own.execute("create table t (x)")
+for _ in range(2):
+    with tempfile.TemporaryDirectory() as scratch, multiprocessing.Pool(initializer=start) as pool:
+        for number in range(3):
+            pathlib.Path("out/weights").write_text(str(number))
+            own.execute("insert into t values (1)")
+            print(pool.apply(work, (number, scratch)), sorted(os.listdir(scratch)))
+print(subprocess.check_output("out/tool1.py"))
+"""
+
+
+def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(caller):
+    files = {"stateful.py": STATEFUL, "plugin.py": "VALUE = 5", "../survey/name.txt": "plugin"}
+    expected = run(caller, "stateful.py", files=files, launcher=[sys.executable])
+    expected_files = caller.take_files()
+
+    done = run(caller, "--on", "box", "--no-local", "stateful.py")
+
+    assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
+    assert caller.take_files() == expected_files
+    assert "also reading files in" in done.stderr
+
+
+def test_resuming_compares_fetched_files_and_restores_outputs(caller):
+    arguments = ("--on", "box", "--no-local", "convert.py", "0")
+    run(caller, *arguments)
+    (caller.directory / "data/02.txt").touch()
+    (caller.directory / "data/03.txt").write_text("LINE 3\n" * 3)
+    expected, files = caller.run_plain("convert.py", "0")
+
+    done = run(caller, "--resume", *arguments)
+
+    assert done.stdout.strip() == expected, done.stderr
+    assert caller.take_files() == files
+    assert "data/03.txt has changed" in done.stderr
+    assert "3 of 4" in done.stderr
+
+
+READER = """
+import multiprocessing, subprocess, sys
+
+def read(path):
+    return subprocess.run(["cat", path], capture_output=True).stdout
+
+with multiprocessing.Pool() as pool:
+    print(pool.apply(read, sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "path"),
+    [(["--on", "box"], ".notes"), (["--on", "other"], "notes"), (["--on", "box", "--read", "data"], "notes")],
+)
+def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, path):
+    done = run(caller, *options, "--no-local", "reader.py", path, files={"reader.py": READER, path: "private"})
+
+    assert done.stdout == "b''\n", done.stderr
+    assert path in done.stderr
+
+
+MIXED = """
+import multiprocessing, os, pathlib, time
+
+def rewrite(path):
+    file = pathlib.Path(path)
+    file.write_text(file.read_text() + "!" if file.exists() else "missing")
+    time.sleep(0.2)
+    return os.getppid()
+
+os.mkdir("out")
+count = remote = 0
+with multiprocessing.Pool() as pool:
+    while remote < 10:
+        paths = [f"out/{count + number}.py" for number in range(40)]
+        count += len(paths)
+        for path in paths:
+            pathlib.Path(path).write_text("x")
+        remote += sum(parent != os.getpid() for parent in pool.map(rewrite, paths, 1))
+"""
+
+
+def test_with_both_kinds_of_host_the_added_one_rewrites_source_files(caller):
+    done = run(caller, "--on", "box,other", "mixed.py", files={"mixed.py": MIXED})
+
+    assert done.returncode == 0, done.stderr
+    assert set(caller.take_files().values()) == {b"x!"}
