@@ -111,6 +111,8 @@ class Kind(enum.StrEnum):
     #: A path that the caller does not send to an added host, and one that has not arrived, each with the reason.
     REFUSED = "refused"
     UNFETCHED = "unfetched"
+    #: Without a sandbox, a result or a returned file names the directory that stands for the caller's root.
+    RELOCATED = "relocated"
 
 
 #: A kind and a name. Later releases may add kinds.

@@ -68,6 +68,10 @@ def build_key(use: Use, path: bytes) -> int:
     return zlib.crc32(path) * len(Use) + use
 
 
+def get_use(key: int) -> Use:
+    return Use(key % len(Use))
+
+
 #: These keys stand for the paths that a subprocess may have examined without opening them. A call has the first if it
 #: has run a command, the second if that was a script, and the third if it has read no input of its own.
 COMMAND_KEY: Final = build_key(Use.STATUS, b"?")

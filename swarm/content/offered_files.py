@@ -14,11 +14,14 @@ from typing import Final
 
 import msgspec
 
+from swarm.content.file_uses import Use, get_use
 from swarm.content.manifest import ContentRef
 from swarm.formatting.file_names import fold
 
 __all__: list[str] = []
 
+#: It is below a process's root directory.
+LINKED_FILE: Final = "/.swarm/linked"
 #: The hub's route for a ``Query``.
 ROUTE: Final = "/files"
 
@@ -81,8 +84,16 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 MISSING: Final = Node()
-#: The versions of the paths that each key of a ``TaskUses`` stands for.
-Seen = dict[int, dict[bytes, Node]]
+
+
+class Seen(msgspec.Struct, frozen=True):
+    """The versions that each key of a ``TaskUses`` stands for, and the keys of what each call has used itself."""
+
+    versions: dict[int, dict[bytes, Node]]
+    calls: dict[int, tuple[int, ...]]
+
+    def select(self, keys: Iterable[int]) -> list[tuple[str, Use, Node]]:
+        return [(os.fsdecode(path), get_use(key), node) for key in keys for path, node in self.versions[key].items()]
 
 
 class Query(msgspec.Struct, frozen=True, tag=True):
@@ -101,9 +112,13 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Download(msgspec.Struct, frozen=True, tag=True):
-    """A request to the worker. The descriptor of its cached copy accompanies the answer."""
+    """A request to the worker for a file's content. The descriptor of its cached copy accompanies the answer.
 
-    content: ContentRef
+    With ``may_link``, the worker may instead create ``LINKED_FILE``, as a link to a copy that other processes read too.
+    """
+
+    node: Node
+    may_link: bool = False
 
 
 def hash_name(name: str) -> int:

@@ -218,6 +218,16 @@ PRIVATE_FILE: Final = Obstacle(
     "To send it, name it with --read, and name the program's other paths with --read or --files.",
 )
 UNFETCHED_FILE: Final = Obstacle(Kind.UNFETCHED, "a file did not reach its host:\n\t{}")
+CHANGED_INPUT: Final = Obstacle(
+    "input",
+    "it used a file that changed before its result arrived:\n  {}",
+    "Write that file before submitting the call.",
+)
+RELOCATED_PATH: Final = Obstacle(
+    Kind.RELOCATED,
+    "it returned an absolute path in a {}, which differs on a host without a sandbox",
+    "Use relative paths, or ask the host's administrator to allow user namespaces.",
+)
 EARLIER_GAP: Final = Obstacle(None, "it may use what an earlier call with a gap has left in its process")
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK

@@ -19,7 +19,7 @@ from typing import Any, Final, NoReturn
 
 import swarm
 from swarm._compat.importer import MovedLoader
-from swarm.content.layout import PREFIX_VARIABLE, SOCKET_FILE, read_layout
+from swarm.content.layout import PREFIX_VARIABLE, SOCKET_FILE, Layout, read_layout
 from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
@@ -113,12 +113,12 @@ def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
     return Observer
 
 
-def _choose_view(directory: Path) -> type[View]:
+def _create_view(directory: Path, layout: Layout, prefix: str) -> View:
     if (directory / SOCKET_FILE).exists() and _can_supervise():
         from swarm.functions.fetching.view import FetchingView
 
-        return FetchingView
-    return View
+        return FetchingView(layout, prefix, get_result_key())
+    return View(layout, prefix)
 
 
 def enter_bundle(directory: Path) -> None:
@@ -131,7 +131,7 @@ def enter_bundle(directory: Path) -> None:
         _in_place.append(InPlace(layout, directory / CODE_DIRECTORY))
     elif layout is not None:
         prefix = os.environ.pop(PREFIX_VARIABLE, "")
-        _views.append(_choose_view(directory)(layout, prefix and os.path.realpath(prefix)))
+        _views.append(_create_view(directory, layout, prefix and os.path.realpath(prefix)))
         sys.path[:0] = _views[0].layout.code
         os.rename = posix.rename = _move_across_layers(os.rename)
         os.replace = posix.replace = _move_across_layers(os.replace)

@@ -59,7 +59,8 @@ _MAX_SEEN: Final = 10_000
 _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
     | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING, Kind.SYSTEM_PROGRAM}
-    | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.REFUSED, Kind.UNFETCHED, Kind.UNOBSERVED}
+    | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.UNOBSERVED}
+    | {Kind.REFUSED, Kind.RELOCATED, Kind.UNFETCHED}
 )
 _ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)

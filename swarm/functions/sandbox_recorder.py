@@ -111,6 +111,7 @@ class SandboxRecorder(FileRecorder):
         self._common: tuple[int, ...] = ()
         self._calls: list[CallUses] = []
         self._room = 0
+        self._last_items: set[tuple[Use, str]] = set()
         #: The first paths that have been read since the last report.
         self._checksums: Final[dict[int, None]] = {}
 
@@ -239,6 +240,7 @@ class SandboxRecorder(FileRecorder):
             self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
         items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
         own = {(Use.WRITTEN, path) for path in self._summarize(outputs)}
+        self._last_items = items
         if not self._is_complete:
             return
         if arguments is None:
@@ -258,6 +260,10 @@ class SandboxRecorder(FileRecorder):
         self._room -= 1 + len(call.own) + len(call.lasting)
         if self._room >= 0:
             self._calls.append(call)
+
+    def list_last_keys(self) -> tuple[int, ...]:
+        """Return the keys of what the last call has used, without what its process may have cached before."""
+        return self._build_keys(self._last_items)
 
     def take_report(self) -> tuple[tuple[int, ...], TaskUses | None]:
         """Return ``read_files`` and ``uses`` of the task's ``EnvironmentReport``."""

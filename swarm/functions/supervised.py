@@ -22,7 +22,6 @@ from swarm.content.environment import EARLIER_CALL, Clearance, EnvironmentReport
 from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
-from swarm.functions.guest import get_result_key
 from swarm.functions.in_place import InPlace, refuse_import
 from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.functions.supervisor.client import Supervisor
@@ -80,7 +79,7 @@ class SupervisedObserver(Reporter):
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
         if isinstance(self._view, FetchingView):
-            self._view.attach(self._supervisor, self._surroundings.is_shared)
+            self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared)
         for owner, name in _CODE_SEARCHES:
             self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
         self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
@@ -148,7 +147,7 @@ class SupervisedObserver(Reporter):
         self._call = 0
         report = super().report(has_failed=has_failed, returned=returned)
         if isinstance(self._view, FetchingView):
-            self._view.report_versions(report.uses, get_result_key())
+            self._view.report_versions(report.uses)
         own = {encode_observation(*one): call for one, call in self._first_calls.items()}
         self._first_calls.clear()
         supervision = self._supervision
@@ -175,6 +174,9 @@ class SupervisedObserver(Reporter):
                 self._add(kind, name)
             if kind is Kind.MODULE:
                 self._remember(kind, name)
+        while self._view is not None and self._view.relocated:
+            self._call = 0
+            self._add(Kind.RELOCATED, self._view.relocated.pop())
         optional = []
         for kind, limit in _OPTIONAL_KINDS.items():
             optional += [encode_observation(kind, one.name) for one in findings if one.kind is kind][-limit:]

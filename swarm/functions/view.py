@@ -11,6 +11,7 @@ import errno
 import fcntl
 import io
 import os
+import pickle
 import posix  # the observer has wrapped the functions of os
 import shutil
 import stat
@@ -66,6 +67,7 @@ class View:
 
     Attributes:
         recorder: Records what calls do with the shared files.
+        relocated: The kinds of outputs that name the prefix, which means nothing on the caller's machine.
         is_importing: The program's modules are being imported.
         is_program_running: The program's code is running, and not this class, which reads files too.
         on_first_import: Called once, when those have been imported, and before any call.
@@ -78,6 +80,7 @@ class View:
         self.layout: Final = layout.relocate(prefix)
         self.prefix: Final = prefix
         self._layers: Final = [os.path.realpath(prefix + layer) for layer in self._lower_layers]
+        self.relocated: Final[set[str]] = set()
         self.is_importing = False
         self.on_first_import: Callable[[], None] | None = None
         #: The directory below which everything appears that this process writes.
@@ -184,6 +187,16 @@ class View:
                 if paths:
                     self._finish_call(paths, index, started_ns)
 
+    def copy_result(self, value: object) -> object:
+        data = pickle.dumps(value)
+        self._check_prefix("value", [data])
+        return pickle.loads(data)  # noqa: S301
+
+    def _check_prefix(self, kind: str, pieces: Iterable[bytes]) -> None:
+        """Look for the random name in the prefix. A pickled path has its parts separately."""
+        if self.prefix and any(os.fsencode(Path(self.prefix).parent.name) in piece for piece in pieces):
+            self.relocated.add(kind)
+
     def take_changes(self) -> bytes | None:
         """Return the path of an archive with the changes since the last call of this method, if there are any."""
         if not self._has_changes:
@@ -214,6 +227,7 @@ class View:
     def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
         try:
             changes = [change for path in sorted(paths) for change in self._describe(path)]
+            self._check_prefix("file", (piece for one in changes if one.entry.size_bytes for piece in one.read()))
             self._save(self._check_outputs(changes), 0 if index is None else index + 1, started_ns)
         except BaseException:
             self._restore(paths)

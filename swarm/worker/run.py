@@ -377,7 +377,7 @@ async def work(
                 on_received=counters.add_downloaded,
                 start_soon=nursery.start_soon,
                 preparations=preparations,
-                fetcher=Fetcher(api, input_cache, lambda: p2p.peer, nursery.start_soon),
+                fetcher=Fetcher(cast("ApiClient", api), input_cache, lambda: p2p.peer, nursery.start_soon),
             )
         if traffic is None:  # a limited connection is not spent on other workers
             p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)

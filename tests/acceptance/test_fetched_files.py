@@ -120,6 +120,56 @@ def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, pat
     assert path in done.stderr
 
 
+DEPENDENT = """
+import multiprocessing, os, pathlib
+
+def step(number):
+    pathlib.Path(f"out/{number}").touch()
+    return os.path.exists(f"out/{number - 1}")
+
+def locate(name):
+    return pathlib.Path(name).resolve()
+
+os.mkdir("out")
+with multiprocessing.Pool() as pool:
+    print(pool.map(step, range(2), 2), pool.apply(locate, ["data"]))
+"""
+
+
+def test_an_earlier_calls_file_and_a_relocated_path_do_not_go_unnoticed(caller):
+    done = run(caller, "--on", "strict", "--no-local", "dependent.py", files={"dependent.py": DEPENDENT})
+
+    notices = " ".join(done.stderr.split())
+    assert "changed before its result arrived: out/0" in notices
+    assert "returned an absolute path" in notices
+
+
+LARGE = """
+import multiprocessing, os
+
+def read(change):
+    with open("out/model", "rb") as file:
+        start, links = file.read(3), os.fstat(file.fileno()).st_nlink
+    if change:
+        with open("out/model", "ab") as file:
+            file.write(b"more")
+    return start, links > 1, os.stat("out/model").st_nlink > 1
+
+os.mkdir("out")
+with open("out/model", "wb") as file:
+    file.write(b"abc")
+    file.truncate(100_000_000)
+with multiprocessing.Pool(maxtasksperchild=1) as pool:
+    print([pool.apply(read, [change]) for change in (False, True)], os.path.getsize("out/model"))
+"""
+
+
+def test_processes_share_a_large_file_until_one_changes_it(caller):
+    done = run(caller, "--on", "box", "--no-local", "model.py", files={"model.py": LARGE})
+
+    assert done.stdout == "[(b'abc', False, False), (b'abc', True, False)] 100000004\n", done.stderr
+
+
 MIXED = """
 import multiprocessing, os, pathlib, time
 

@@ -281,9 +281,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                     value = None if is_initializer else group.keep(value, pack)
                     if index == len(group.rows) - 1:  # the files that hooks use must be recorded too
                         group.pack_postponed(pack)
-                    # An array may map a shared file, which is about to be restored.
-                    if type(value) not in _NUMBERS and view is not None and view.layout.shared:
-                        value = pickle.loads(pickle.dumps(value))  # noqa: S301
+                    value = _detach(value)
                 group.results.append(value)
             except BaseException as exc:
                 attach_copy(exc, pack)
@@ -293,6 +291,13 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
                     break
     verdict = group.conclude(pack)
     return [*group.results, *randomness.list_verdicts(), *verdict]
+
+
+def _detach(value: object) -> object:
+    """Copy a result, because an array may map a shared file, which is about to be restored."""
+    if type(value) in _NUMBERS or (view := get_view()) is None or not view.layout.shared:
+        return value
+    return view.copy_result(value)
 
 
 def _pack(own_modules: Sequence[str], may_pickle: bool, may_sign: bool, value: object) -> object:

@@ -152,7 +152,7 @@ class Hub:
 
         if self.files is None:
             loop = asyncio.get_running_loop()
-            self.files = FileServer(functools.partial(loop.call_soon_threadsafe, self.messages.say_once))
+            self.files = FileServer(lambda text: loop.call_soon_threadsafe(self.messages.say_once, text))
         return self.files
 
     def _check(self) -> Survey:

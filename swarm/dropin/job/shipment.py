@@ -66,10 +66,7 @@ def draft_group(
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
     args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
-    if shipment.updates:
-        options["updates"] = shipment.updates
-    if calls and isinstance(route, SentPickledRoute) and route.layout.offered:
-        options["submitted_ns"] = max(call.submitted_ns for call in calls)
+    options |= _describe_files(shipment, calls)
     if shipment.witness is not None:
         options["witnessed"] = (*shipment.witness, *task)
     return Draft(
@@ -80,6 +77,13 @@ def draft_group(
         max_calls_per_child=shipment.max_calls_per_child,
         summary=summarize_calls(calls) if calls else None,
     )
+
+
+def _describe_files(shipment: Shipment, calls: Sequence[Call]) -> dict[str, object]:
+    """Return the options of ``runner.run`` that say which versions of the files the calls need."""
+    if calls and isinstance(shipment.route, SentPickledRoute) and shipment.route.layout.offered:
+        return {"submitted_ns": max(call.submitted_ns for call in calls)}
+    return {"updates": shipment.updates} if shipment.updates else {}
 
 
 def _asks_for_verdict(shared: SharedChunk, route: PickledRoute) -> bool:

@@ -18,8 +18,10 @@ from swarm.content.layout import Layout
 from swarm.content.locations import Location
 from swarm.dropin.files.installed import list_notices, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
+from swarm.dropin.files.offer import build_offer
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.snapshot import check_size, decide_files
+from swarm.dropin.hosts.trust import find_added_host
 from swarm.dropin.options import Options, parse_options
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list, number_of
@@ -58,7 +60,11 @@ def _describe(options: Options) -> Iterator[str]:
         locations, (), main.file, partial(is_shared, layout), copying=choose_copying(may_move=options.may_move)
     )
     yield from _describe_code(main, project)
-    yield from _describe_paths(layout)
+    if layout.shared or not any(map(find_added_host, options.places)):
+        yield from _describe_paths(layout)
+    else:
+        yield "Added hosts get the files that calls open, apart from keys and hidden files."
+        yield _list("Calls there may write in new directories, and in:", list(build_offer(layout.directory).paths))
     if layout.shared:
         yield from _describe_files(layout, project)
     yield from _describe_variables(layout, options.variables, main, project)

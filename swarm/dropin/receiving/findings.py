@@ -42,6 +42,7 @@ from swarm.functions.identities import (
 from swarm.pool.bundles import Bundle, read_environment
 from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
+from swarm.privacy.names import ENVIRONMENT
 from swarm.privacy.variables import is_login_variable
 
 __all__: list[str] = []
@@ -52,6 +53,7 @@ _MAX_REMEMBERED: Final = 10_000
 #: These need no comparison with this machine.
 _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
     Kind.REFUSED: reasons.PRIVATE_FILE,
+    Kind.RELOCATED: reasons.RELOCATED_PATH,
     Kind.UNFETCHED: reasons.UNFETCHED_FILE,
     Kind.UNOBSERVED: reasons.INCOMPLETE_RECORD,
 }
@@ -116,6 +118,8 @@ class Findings:
     def _judge_once(
         self, observation: Observation, project: Project, used: ContentRef, report: EnvironmentReport
     ) -> tuple[list[Provider], Obstacle | None]:
+        if observation[0] == Kind.REFUSED and observation[1].endswith(ENVIRONMENT):  # that may be sent as a whole
+            observation = Kind.PATH, observation[1].removesuffix(f": {ENVIRONMENT}")
         key = (observation, used, report.is_in_place)
         with self._lock:
             if (judged := self._judged.get(key)) is None:

@@ -111,13 +111,16 @@ class Gaps:
                 if gap is not None and not gap.is_repaired:
                     self.router.keep_call(function, gap._replace(is_final=True))
                 return None
-            if used not in self._tainted:
-                self._tainted.add(used)
-                if bundle.ref == used:
-                    bundle.renew()
-            if gap is not None and gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle):
+            self._taint(bundle, used)
+            if gap is None or (gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle)):
                 return reasons.TAINTED
-        return gap or reasons.TAINTED
+        return gap
+
+    def _taint(self, bundle: Bundle, used: ContentRef) -> None:
+        if used not in self._tainted:
+            self._tainted.add(used)
+            if bundle.ref == used:
+                bundle.renew()
 
     def judge_error(
         self, function: str, call: int, result: Result, error: BaseException, index: int = 0

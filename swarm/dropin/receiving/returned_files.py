@@ -20,6 +20,7 @@ import msgspec
 from swarm.api.results import Result
 from swarm.content.environment import TEMPORARY, Kind
 from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
+from swarm.content.file_uses import Use
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
 from swarm.content.offered_files import Seen
@@ -31,6 +32,7 @@ from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.offer import cover_changes
 from swarm.dropin.files.returned_paths import NOT_OFFERED, READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
+from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.hosts.client import HUBS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
@@ -132,6 +134,13 @@ class Returned:
                 changes = Changes(stored, self._cover(stored), _program.kept, _program.written)
                 if obstacle := _find_obstacle(changes):
                     return obstacle
+        return None
+
+    def find_changed_input(self, index: int, *, is_ordered: bool) -> Obstacle | None:
+        """Check a call's fetched files. Unless calls run in order, others add to its listings under Python too."""
+        for path, use, version in self.seen.select(self.seen.calls.get(index, ())) if self.seen else ():
+            if (is_ordered or use is not Use.LISTED) and not is_unchanged(path, use, version):
+                return reasons.CHANGED_INPUT.about(_show(path))
         return None
 
     def list_files(self, index: int) -> list[Stored]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pickle
 import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -21,6 +20,7 @@ from swarm.content.file_uses import Use
 from swarm.content.layout import Layout
 from swarm.content.offered_files import Node
 from swarm.content.signed_pickles import is_signed_pickle
+from swarm.dropin import reasons
 from swarm.dropin.counts import POOLS
 from swarm.dropin.encoding.errors import restore_exception
 from swarm.dropin.encoding.results import find_pickle, unpack_result
@@ -182,6 +182,8 @@ class Outcomes:
             if not self._may_need_files(index):
                 outcome = self.peek(index)
             self._check(gaps, index, outcome, author.call)
+        if not author.is_reused:
+            self._check_inputs(index, gaps)
         POOLS.applied[self._route.name] += 1
         failure = None
         if self._files is not None:
@@ -238,7 +240,18 @@ class Outcomes:
         keys = None if uses is None else uses.list_keys(index)
         if keys is None or (seen := self._files.seen) is None:
             return None
-        return [(os.fsdecode(path), Use(key % len(Use)), node) for key in keys for path, node in seen[key].items()]
+        return seen.select(keys)
+
+    def _check_inputs(self, index: int, gaps: Gaps | None) -> None:
+        """Compare the files that a call has fetched. An earlier call of its chunk may have written one meanwhile."""
+        is_ordered = gaps is not None and gaps.router.is_ordered
+        if self._files is None or (gap := self._files.find_changed_input(index, is_ordered=is_ordered)) is None:
+            return
+        if gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False:
+            self._later_gap = reasons.SILENT  # the task's later calls may need this one's files too
+            gaps.router.keep_call(self._route.name, gap)
+            raise NeedsThisMachine
+        NOTICES.add(f"Results of {self._route.name}() may differ: {gap.cause}", key=f"{self._route.name} has inputs")
 
     def list_files(self, index: int) -> list[Stored]:
         return [] if self._files is None else self._files.list_files(index)

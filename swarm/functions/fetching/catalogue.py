@@ -95,14 +95,13 @@ class Catalogue:
             if node.data is not None:
                 self._loaded.add(os.fsdecode(raw_path))
 
-    def open(self, path: str, node: Node) -> BinaryIO:
-        """Return the content that ``find`` has described. A later use asks again, because the file may change."""
-        assert node.content is not None  # noqa: S101
-        self._unload(path)
+    def open(self, path: str, node: Node, *, may_link: bool) -> BinaryIO | None:
+        """Return the content that ``find`` has described, or None if the worker has linked it. See ``Download``."""
+        self._unload(path)  # a later use must ask again, because the file may change
         if node.data is not None:
             return io.BytesIO(node.data)
-        _, descriptors = self._request(Download(node.content))
-        return open(descriptors[0], "rb")
+        _, descriptors = self._request(Download(node, may_link))
+        return open(descriptors[0], "rb") if descriptors else None
 
     def _unload(self, path: str) -> None:
         node, time_ns = self._nodes[path]

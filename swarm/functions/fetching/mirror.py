@@ -14,9 +14,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarm.content.file_uses import MEMBERS, Use, build_key
+from swarm.content.file_uses import MEMBERS, Use, build_key, get_use
 from swarm.content.layout import ORIGINALS_LAYER
-from swarm.content.offered_files import MISSING, Need, Node, Seen
+from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.file_events import READING, Operation
 
@@ -27,6 +27,8 @@ _MAX_LINKS: Final = 40
 #: Beyond these limits, the files and the originals that the last call has not used are removed.
 _MAX_UNUSED_BYTES: Final = 64_000_000
 _MAX_CHANGED: Final = 100
+#: From this size on, the processes that only read a file share one copy.
+_MIN_LINKED_BYTES: Final = 100_000_000
 #: This much of the disk stays free for calls' outputs, and for the host's other users.
 _RESERVED_BYTES: Final = 200_000_000
 #: Every other operation needs a file's content.
@@ -69,6 +71,9 @@ class Mirror:
         self._by_key: Final[dict[int, list[str]]] = collections.defaultdict(list)
         #: The paths that the process had from the start, such as its modules.
         self._own: Final[set[str]] = set()
+        #: Those that its initializer has written, and the large files that it shares with other processes.
+        self._initialized: Final[set[str]] = set()
+        self._linked: Final[set[str]] = set()
         self._placeholders: Final[set[str]] = set()
         #: The space that each file takes, if it could become an empty placeholder again.
         self._sizes: Final[dict[str, int]] = {}
@@ -88,7 +93,9 @@ class Mirror:
         for path in self._open:
             self.prepare(path, Operation.WRITE if path in self._changed else Operation.READ)
 
-    def prepare(self, path: str, operation: Operation, *, follows_link: bool = True) -> list[str]:
+    def prepare(
+        self, path: str, operation: Operation, *, follows_link: bool = True, is_command: bool = False
+    ) -> list[str]:
         """Make a path ready for an operation. Return the caller's links that lead to it, and then its real form."""
         need = _NEEDS.get(operation, Need.CONTENT)
         paths = self._resolve(path, need, follows_link=follows_link)
@@ -99,8 +106,11 @@ class Mirror:
         self._check_refusal(path, need)
         if operation in (Operation.LIST, Operation.REMOVE, Operation.REMOVE_DIRECTORY):
             self._list(path)
+        if path in self._linked and operation not in READING:
+            self._unlink(path, self._list_open())
         if path in self._placeholders and need is Need.CONTENT:
-            self._fill(path)
+            may_compare_inodes = is_command and path in self._sizes  # as cp does, after its test of the placeholder
+            self._fill(path, may_link=operation in READING and not may_compare_inodes and path not in self._open)
         elif path in self._placeholders:
             self._allocate(path)
         if operation not in READING:
@@ -126,6 +136,7 @@ class Mirror:
         """Let the present state of the changed paths count as their originals, as after an initializer."""
         paths = sorted(self._changed)
         self._changed.clear()
+        self._initialized.update(paths)
         for path in paths:
             self._sizes.pop(path, None)
             if not (os.path.isdir(path) and os.path.isdir(self._locate_original(path))):
@@ -147,16 +158,16 @@ class Mirror:
                 self._write_placeholder(path)
         self._used.clear()
 
-    def describe(self, keys: Iterable[int]) -> Seen:
+    def describe(self, keys: Iterable[int]) -> dict[int, dict[bytes, Node]]:
         """Return the versions that some keys of a ``TaskUses`` stand for."""
         return {key: {self._encode(path): self._versions[path] for path in self._iter_paths(key)} for key in keys}
 
     def _iter_paths(self, key: int) -> Iterator[str]:
-        use = Use(key % len(Use))
+        use = get_use(key)
         for path in () if use is Use.WRITTEN else self._by_key.get(key - use, ()):
             if path.endswith(MEMBERS) and use is not Use.LISTED:
-                yield from self._members[path.removesuffix(MEMBERS)]
-            else:
+                yield from self._members[path.removesuffix(MEMBERS)] - self._initialized
+            elif path.removesuffix(MEMBERS) not in self._initialized:
                 yield path.removesuffix(MEMBERS)
 
     def _resolve(self, path: str, need: Need, *, follows_link: bool) -> list[str]:
@@ -198,6 +209,8 @@ class Mirror:
         if old is None:
             self._index(path)
         if old is None or old.stamp != node.stamp or old.is_recent:
+            if path in self._linked:
+                self._unlink(path, self._open)
             self._set_version(path, node)
             is_same_file = path in self._changed or (old is not None and old.inode == node.inode)
             if path not in self._own:
@@ -235,6 +248,8 @@ class Mirror:
     def _forget(self, path: str) -> None:
         """Note that a path is about to go, with everything below it."""
         self._changed.pop(path, None)
+        self._initialized.discard(path)
+        self._linked.discard(path)
         self._placeholders.discard(path)
         self._sizes.pop(path, None)
         for member in self._members.get(path, ()):
@@ -264,9 +279,18 @@ class Mirror:
         self._listed.add(path)
 
     def _write_placeholder(self, path: str) -> None:
+        if path in self._linked:
+            self._linked.remove(path)
+            os.unlink(path)
         self._placeholders.add(path)
         with _rewrite(path, self._versions[path]) as descriptor:
             os.ftruncate(descriptor, self._versions[path].size_bytes)
+
+    def _unlink(self, path: str, open_paths: Collection[str]) -> None:
+        """Stop sharing a file that is about to change."""
+        if path in open_paths:
+            raise OSError("it changed while a call had it open, and it is too large for a copy in each process")
+        self._write_placeholder(path)
 
     def _allocate(self, path: str) -> None:
         """Give a placeholder the space that its file takes, because its status shows that to programs such as du."""
@@ -278,19 +302,22 @@ class Mirror:
                 os.ftruncate(descriptor, node.size_bytes)
                 os.posix_fallocate(descriptor, 0, size_bytes)
 
-    def _fill(self, path: str) -> None:
+    def _fill(self, path: str, *, may_link: bool) -> None:
         self._reserve(path, self._versions[path].size_bytes)
         node = self._catalogue.find(self._strip(path), Need.CONTENT)
         if node.refusal:
             raise Withheld(path, node.refusal)
         if not node.is_file:
             raise OSError("it was removed during the call")
-        with (
-            self._catalogue.open(self._strip(path), node) as source,
-            _rewrite(path, node) as descriptor,
-            open(descriptor, "wb", closefd=False) as target,
-        ):
-            shutil.copyfileobj(source, target)
+        source = self._catalogue.open(
+            self._strip(path), node, may_link=may_link and node.size_bytes >= _MIN_LINKED_BYTES
+        )
+        if source is None:
+            os.rename(self._prefix + LINKED_FILE, path)
+            self._linked.add(path)
+        else:
+            with source, _rewrite(path, node) as descriptor, open(descriptor, "wb", closefd=False) as target:
+                shutil.copyfileobj(source, target)
         self._set_version(path, node)
         self._placeholders.remove(path)
 

@@ -4,25 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import os
 import posix
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 import msgspec
 
 from swarm.content.file_archive import Action, Entry, Stored
 from swarm.content.file_uses import TaskUses
 from swarm.content.layout import CODE_LAYER, ORIGINALS_LAYER, Layout
+from swarm.content.offered_files import Seen
 from swarm.content.signed_pickles import sign_pickle
 from swarm.functions.fetching.predictions import MAX_ARGUMENT_BYTES
 from swarm.functions.file_events import UNOBSERVED
 from swarm.functions.inputs import Arguments
 from swarm.functions.view import Stamps, View
-
-if TYPE_CHECKING:
-    from swarm.functions.supervisor.client import Supervisor
 
 __all__: list[str] = []
 
@@ -30,46 +29,45 @@ _MODULE_SUFFIXES: Final = (".py", ".so")
 
 
 class FetchingView(View):
-    """The files of this process. Any of the caller's paths may be among them, so it returns all changes.
-
-    Attributes:
-        supervisor: None until that has started. A keeper has none.
-    """
+    """The files of this process. Any of the caller's paths may be among them, so it returns all changes."""
 
     is_fetching = True
     _lower_layers = (ORIGINALS_LAYER,)
 
-    def __init__(self, layout: Layout, prefix: str = "") -> None:
-        self.supervisor: Supervisor | None = None
+    def __init__(self, layout: Layout, prefix: str, result_key: str) -> None:
+        self._result_key: Final = result_key
+        self._call_mirror: Callable[..., Any] = lambda *_: {}  # a keeper has no supervisor, and changes nothing
+        self._keys: dict[int, tuple[int, ...]] = {}
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
-    def attach(self, supervisor: Supervisor, is_shared: Callable[[str], bool]) -> None:
-        self.supervisor = supervisor
+    def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool]) -> None:
+        self._call_mirror = call_mirror
         self.recorder.is_shared = is_shared
         self._unshared.is_fetched = is_shared
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
-        assert self.supervisor is not None  # noqa: S101
         arguments = [data if len(data) <= MAX_ARGUMENT_BYTES else b"" for data in arguments]
-        self.supervisor.call_mirror("begin_task", submitted_ns, arguments)
+        self._call_mirror("begin_task", submitted_ns, arguments)
 
     @contextlib.contextmanager
     def record_changes(self, index: int | None, arguments: Arguments) -> Iterator[None]:
-        assert self.supervisor is not None  # noqa: S101
         try:
             with super().record_changes(index, arguments):
                 yield
         finally:
-            self.supervisor.call_mirror("end_call")
+            if index is not None:
+                self._keys[index] = self.recorder.list_last_keys()
+            self._call_mirror("end_call")
 
-    def report_versions(self, uses: TaskUses | None, key: str) -> None:
+    def report_versions(self, uses: TaskUses | None) -> None:
         """Add the versions of a task's files to its changes, so that a resumed run can compare them.
 
         Their signature shows the caller that the changes come from a host that it still trusts.
         """
-        assert self.supervisor is not None  # noqa: S101
-        keys = set() if uses is None else set(uses.iter_all_keys())
-        data = sign_pickle(msgspec.msgpack.encode(self.supervisor.call_mirror("describe", keys)), key)
+        keys = set(itertools.chain(uses.iter_all_keys() if uses else (), *self._keys.values()))
+        seen = Seen(self._call_mirror("describe", keys), self._keys)
+        self._keys = {}
+        data = sign_pickle(msgspec.msgpack.encode(seen), self._result_key)
         self._save([Stored(Entry(os.fsencode(ORIGINALS_LAYER), Action.SEEN, len(data)), io.BytesIO(data))], 0, 0)
 
     def _copy_layers(self) -> None:
@@ -80,7 +78,7 @@ class FetchingView(View):
                 shutil.copyfile(self.prefix + CODE_LAYER + path.removeprefix(self.prefix), path)
 
     def _list_upper(self) -> Stamps:
-        paths = {} if self.supervisor is None else self.supervisor.call_mirror("list_changed")
+        paths = self._call_mirror("list_changed")
         return {path: (number, *_stamp(path)) for path, number in paths.items()}
 
     def _find_touched(self) -> set[str]:
@@ -92,8 +90,7 @@ class FetchingView(View):
         return paths | (self.recorder.list_written() & stamps.keys())
 
     def _keep(self, paths: Iterable[str]) -> None:
-        assert self.supervisor is not None  # noqa: S101
-        self.supervisor.call_mirror("keep_changes")
+        self._call_mirror("keep_changes")
 
 
 def _stamp(path: str) -> tuple[int, ...]:

@@ -16,7 +16,6 @@ from swarm.functions.file_events import READING, Operation
 from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.record import Record, Refused
 from swarm.functions.supervisor.surroundings import Surroundings
-from swarm.privacy.names import ENVIRONMENT
 
 __all__: list[str] = []
 
@@ -33,13 +32,15 @@ class Fetches:
         self._surroundings: Final = surroundings
         self._record: Final = record
 
-    def prepare(self, name: str, operands: Sequence[tuple[Operation, str]], thread: int, role: int) -> list[str]:
+    def prepare(
+        self, name: str, operands: Sequence[tuple[Operation, str]], thread: int, role: int, *, is_command: bool
+    ) -> list[str]:
         """Make a system call's paths ready, and return the caller's links on the way. This may raise ``Refused``."""
         operands = [(operation, _OWN_PROCESS.sub(f"/proc/{thread}", path)) for operation, path in operands]
         if role == Role.WORKER and not self._is_search(*operands[0]):
             return []
         try:
-            return self._prepare(name, operands)
+            return self._prepare(name, operands, is_command=is_command)
         except Withheld as exc:
             if role != Role.WORKER:  # Python does without the code that it cannot find
                 self._note_failure(exc, exc.path)
@@ -55,14 +56,15 @@ class Fetches:
             self._note_failure(exc, getattr(exc, "path", "an open file"))
             return OSError(f"the program's files cannot be updated: {exc}")
 
-    def _prepare(self, name: str, operands: Sequence[tuple[Operation, str]]) -> list[str]:
+    def _prepare(self, name: str, operands: Sequence[tuple[Operation, str]], *, is_command: bool) -> list[str]:
         if name.startswith("rename"):
             self._mirror.prepare_move(*(path for _, path in operands))
             return []
         links = []
         for operation, path in operands:
             wanted = Operation.WRITE if name.startswith("link") else operation  # either name can change the file
-            links += self._mirror.prepare(path, wanted, follows_link=not name.startswith(_ON_LINK_ITSELF))[:-1]
+            follows_link = not name.startswith(_ON_LINK_ITSELF)
+            links += self._mirror.prepare(path, wanted, follows_link=follows_link, is_command=is_command)[:-1]
         return links
 
     def _is_search(self, operation: Operation, path: str) -> bool:
@@ -73,9 +75,7 @@ class Fetches:
 
     def _note_failure(self, error: Exception, path: str) -> None:
         name = self._surroundings.shorten(os.path.normpath(path))
-        if str(error) == ENVIRONMENT:  # the caller may send that as a whole
-            self._record.add(Kind.PATH, name)
-        elif isinstance(error, Withheld):
+        if isinstance(error, Withheld):
             self._record.add(Kind.REFUSED, f"{name}: {error}")
         else:
             self._record.add(Kind.UNFETCHED, f"{name}: {getattr(error, 'strerror', None) or error}")

@@ -145,7 +145,8 @@ class Server:
                 return
             events = _list_events(stop, call.name, operand, path, is_library=False)
             operands.append((events[0].operation, path))  # a change precedes a read
-        for link in self._fetches.prepare(call.name, operands, stop.thread, role):
+        is_command = self._is_descendant(stop.thread)
+        for link in self._fetches.prepare(call.name, operands, stop.thread, role, is_command=is_command):
             self._files.note(Event(Operation.TEST, link))
 
     def _list_open(self) -> set[str]:

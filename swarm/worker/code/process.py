@@ -57,6 +57,8 @@ from swarm.worker.code.sandbox import (
 
 __all__: list[str] = []
 
+#: The name of a child's root directory within its own.
+MOUNT_POINT: Final = "mount"
 #: The limit on a sandbox's processes and threads.
 MAX_PROCESSES: Final = 512
 #: More than the largest result takes in any encoding.
@@ -382,7 +384,7 @@ def create_layers(directory: Path, layout: Layout, snapshot: Path | None) -> Lay
     """Add the caller's layout to a child's directory."""
     (directory / LAYOUT_FILE).write_bytes(layout.encode())
     code = directory / "layer"
-    mount_point = directory / "mount"
+    mount_point = directory / MOUNT_POINT
     code.mkdir()
     mount_point.mkdir()
     for root, names in layout.code.items():

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from tests.acceptance.harness import until
-from tests.acceptance.lab_hosts import churn, slurm_scenarios, ssh_scenarios
+from tests.acceptance.lab_hosts import churn, file_scenarios, slurm_scenarios, ssh_scenarios
 from tests.acceptance.lab_hosts.caller import (
     FILES,
     INSTALLATION_S,
@@ -223,6 +223,9 @@ SCENARIOS = {
     "troubles": check_troubles,
     "ending": check_ending,
     "resuming": check_resuming,
+    "large-tree": file_scenarios.check_large_tree,
+    "quarters": file_scenarios.check_quarters,
+    "small-files": file_scenarios.check_small_files,
     "retries": ssh_scenarios.check_retries,
     "passwords": ssh_scenarios.check_passwords,
     "homes": ssh_scenarios.check_homes,

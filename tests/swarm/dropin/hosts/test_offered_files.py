@@ -83,7 +83,7 @@ class Host:
         self.before_request()
         if isinstance(request, Query):
             return self.server.answer(request), []
-        cid = request.content.cid
+        cid = request.node.content.cid
         leaves = [cid] if is_raw(cid) else [link.cid for link in links(cid, self.server.read_block(cid, cid))]
         blocks = [self.server.read_block(cid, leaf) for leaf in leaves]
         if None in blocks:
