@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import re
 from collections.abc import AsyncIterator, Callable
+from http import HTTPStatus
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -28,7 +31,9 @@ from rendezvous.private_files import FileRoutes
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import OPERATOR, is_worker, new_trusted_invite
 from swarm.dropin.hosts.agent import ROOT_URL
+from swarm.dropin.hosts.downloads import DownloadUnavailable
 from swarm.dropin.hosts.hub import Hub
+from swarm.dropin.hosts.uplink import Upload
 from swarm.model import JobId, Role
 from swarm.net.bind import Bind
 from swarm.process.logs import configure
@@ -49,6 +54,7 @@ _LOOPBACK_PREFIXES: Final = ("/ip4/127.", "/ip6/::1/")
 _UNLOCK_INTERVAL_S: Final = 0.05
 #: A program's unfinished jobs are among its latest.
 _RECENT_JOBS: Final = 100
+_PIECE_BYTES: Final = 256 * 1024
 
 
 class AddedHosts(NamedTuple):
@@ -167,9 +173,14 @@ def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> we
         raise web.HTTPNotFound
 
     async def send_wheel(request: web.Request) -> web.StreamResponse:
-        if path := await hub.fetch_wheel(request.match_info["sha256"]):
-            return web.FileResponse(path)
-        raise web.HTTPNotFound
+        try:
+            path = await hub.fetch_wheel(request.match_info["sha256"])
+        except DownloadUnavailable:
+            raise web.HTTPServiceUnavailable from None
+        if path is None:
+            raise web.HTTPNotFound
+        with path.open("rb") as file:
+            return await _send_in_turn(request, file, hub.get_upload(request.query.get("label", "")))
 
     async def send_archive(request: web.Request) -> web.StreamResponse:
         if path := await hub.peers.fetch_archive(request.match_info["name"]):
@@ -201,6 +212,27 @@ def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> we
     FileRoutes(server, hub, added.has_sent).add_to(app)
     app.middlewares.extend([identify_host, pace_inputs])
     return app
+
+
+async def _send_in_turn(request: web.Request, file: BinaryIO, upload: Upload) -> web.StreamResponse:
+    """Send a file from the requested offset to its end, whenever it is the host's turn."""
+    size_bytes = file.seek(0, os.SEEK_END)
+    wanted = re.fullmatch(r"bytes=(\d{1,15})-", request.headers.get("Range", ""))
+    offset = int(wanted[1]) if wanted else 0
+    if offset >= size_bytes:
+        raise web.HTTPRequestRangeNotSatisfiable
+    response = web.StreamResponse()
+    response.content_length = size_bytes - offset
+    if offset:
+        response.set_status(HTTPStatus.PARTIAL_CONTENT)
+        response.headers["Content-Range"] = f"bytes {offset}-{size_bytes - 1}/{size_bytes}"
+    file.seek(offset)
+    with contextlib.suppress(ConnectionError):  # the host has gone
+        await response.prepare(request)
+        while piece := await asyncio.to_thread(file.read, _PIECE_BYTES):
+            async with upload.take_turn(len(piece)):
+                await response.write(piece)
+    return response
 
 
 def _list_unfinished(reader: LedgerReader) -> list[JobId]:

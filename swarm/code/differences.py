@@ -65,6 +65,8 @@ def find_providers(kind: str, name: str, project: Project) -> list[Provider]:
         found = [find_distribution(name) or _find_namespace_member(name)]
     elif kind == Kind.METADATA:
         found = [list_installed().get(normalize_name(name))]
+    elif kind in (Kind.PROGRAM, Kind.SYSTEM_PROGRAM):
+        found = [_find_unsent_wheel(name, project)]
     elif kind == Kind.PLUGINS:
         found = [one for one in list_installed().values() if f"[{name}]" in one.read("entry_points.txt").split()]
     return [one for one in found if one and not one.is_from_source and one.name != OWN_DISTRIBUTION]
@@ -107,7 +109,7 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
     elif kind == Kind.MODULE and _is_module_name(name):
         yield from (Difference(Kind.MODULE, show_path(path)) for path in _find_own_module(name, project))
     elif kind == Kind.PROGRAM:
-        yield from _find_program(name)
+        yield from _find_program(name, project)
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
         yield Difference(Kind(kind), name)
     elif kind == Kind.VARIABLE:
@@ -148,12 +150,25 @@ def _find_own_module(name: str, project: Project) -> Iterator[Path]:
             yield directory
 
 
-def _find_program(name: str) -> Iterator[Difference]:
+def _find_unsent_wheel(program: str, project: Project) -> Distribution | None:
+    """Return the distribution from an index whose record lists a command, unless the worker has had it."""
+    if "\0" in program or "/" in program or project.is_in_place or (path := shutil.which(program)) is None:
+        return None
+    for one in list_installed().values():
+        if f"/{program}," not in one.read("RECORD") or one.name in (*project.package_names, OWN_DISTRIBUTION):
+            continue
+        scripts = [one.directory.parent / file for file in one.list_recorded() if file.endswith(f"../bin/{program}")]
+        if os.path.realpath(path) in map(os.path.realpath, scripts) and not (one.is_from_source or one.is_repackaged):
+            return one
+    return None
+
+
+def _find_program(name: str, project: Project) -> Iterator[Difference]:
     if name == UNKNOWN_PROGRAM:
         yield Difference(Kind.PROGRAM, "one whose name is not in the command or its scripts")
     elif (function := f"BASH_FUNC_{name}%%") in os.environ:  # see export -f
         yield Difference(Kind.VARIABLE, function)
-    elif shutil.which(name):
+    elif shutil.which(name) and not _find_unsent_wheel(name, project):
         yield Difference(Kind.PROGRAM, name)
 
 

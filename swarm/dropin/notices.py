@@ -22,7 +22,7 @@ NOTICES: Final = Notices(
         Kind.PATH: "To share them, add --read {path} before the script's name, or read=[...].\n"
         "If calls also write there, use --files or files=[...] instead.",
         Kind.DESTINATION: _FILES_HINT,
-        Kind.PROGRAM: "To send them, install them with conda, and use --with-local or --on.",
+        Kind.PROGRAM: "To send them, install them in the program's environment, with pip or conda.",
         Kind.READ_ONLY: _FILES_HINT,
         Kind.VARIABLE: VARIABLE_HINT,
         Kind.WRITTEN: _FILES_HINT,

@@ -41,6 +41,9 @@ _MAX_VERSIONS: Final = 10
 _MAX_COMPARING_S: Final = 10.0
 #: Workers ignore this file of a bundle. It only changes the version.
 _RENEWALS_FILE: Final = "renewals"
+#: These are in uv's messages, which it may wrap in a frame.
+_SERVER_ERROR: Final = re.compile(r"server\W+error\W+5\d\d")
+_PINNED_NAME: Final = re.compile(r"([a-z0-9-]{1,100})==")
 
 
 class Bundle:
@@ -161,6 +164,8 @@ class Bundle:
         optional = self._versions[used].package_names - self.project.package_names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
+        if _has_other_cause(result, self.project.package_names, optional):
+            return False
         if self._current.package_names - self.project.package_names:
             self.ref = self._send(self._prepare(self.project))
             self._may_add = False
@@ -238,6 +243,15 @@ def read_environment(result: Result) -> EnvironmentReport | None:
     if result.manifest is not None and result.manifest.outcomes:
         return result.manifest.outcomes[0].environment
     return decode_report(result.report).environment
+
+
+def _has_other_cause(result: Result, required: Collection[str], optional: Collection[str]) -> bool:
+    """Return whether uv blames an installation's failure on a busy index, or only on packages that are required."""
+    output = " ".join(f"{result.detail} {decode_report(result.report).output}".split())
+    if _SERVER_ERROR.search(output):
+        return True
+    named = set(_PINNED_NAME.findall(output))
+    return named.isdisjoint(optional) and not named.isdisjoint(required)
 
 
 def _has_failed_for(result: Result, names: Collection[str]) -> bool:

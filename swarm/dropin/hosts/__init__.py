@@ -18,15 +18,17 @@ In the hub, which ``rendezvous.private`` starts:
 - ``connection``: one run of a place's worker, and its interface to the root.
 - ``commands`` and ``shell``: the place's command, and the conversation with its shell.
 - ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.
-- ``archives`` and ``downloads``: what it lacks.
 - ``file_server``: the files that added hosts ask for.
+- ``archives`` and ``downloads``: what it lacks. ``uplink`` decides which host gets that first.
 - ``peers``: the exchange of large inputs between hosts.
 - ``effects``: the records of calls that run in place.
 - ``askpass``: the prompts of ``ssh``.
 
 On the host:
 
-- ``agent``, ``index`` and ``workspace``: the worker's surroundings. ``link`` has the protocol of both ends.
+- ``agent``, ``index`` and ``workspace``: the worker's surroundings.
+
+Both ends use ``link``, which has their protocol, and ``resumable``.
 """
 
 __all__: list[str] = []

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import json
 import os
 import signal
@@ -19,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
-from swarm.dropin.hosts.workspace import locate_cache, open_workspace, remove_expired
+from swarm.dropin.hosts.workspace import PORT_FILE, locate_cache, open_workspace, remove_expired
 
 __all__: list[str] = []
 
@@ -88,7 +89,7 @@ class _Agent:
     async def _run_worker(self) -> None:
         settings = await self._messages.get()
         url = self._listen(self._forward)
-        variables = _list_worker_variables(index_url=self._listen(lambda connection: _serve_index(connection, url)))
+        variables = _list_worker_variables(index_url=self._start_index(url, settings["label"]))
         variables["TMPDIR"] = str(self._workspace / "tmp")
         os.mkdir(variables["TMPDIR"])
         options = [f"--agent={self._workspace}", f"--data={self._workspace / 'worker'}", *_WORKER_OPTIONS]
@@ -149,9 +150,19 @@ class _Agent:
         (self._workspace / "new").write_text(json.dumps(fields))
         (self._workspace / "new").rename(self._workspace / name)
 
-    def _listen(self, serve: Callable[[socket.socket], object]) -> str:
-        """Serve this user's connections to a new port on loopback, and return its URL."""
-        listener = socket.create_server(("127.0.0.1", 0))
+    def _start_index(self, hub_url: str, label: str) -> str:
+        """Return the index's URL. It keeps its port if possible, because uv caches unpacked wheels by that URL."""
+        serve = functools.partial(_serve_index, hub_url=hub_url, label=label)
+        file = self._workspace / PORT_FILE
+        with contextlib.suppress(OSError, ValueError):
+            return self._listen(serve, int(file.read_text()))
+        url = self._listen(serve)
+        file.write_text(url.rpartition(":")[2])
+        return url
+
+    def _listen(self, serve: Callable[[socket.socket], object], port: int = 0) -> str:
+        """Serve this user's connections to a port on loopback, and return its URL."""
+        listener = socket.create_server(("127.0.0.1", port))
         listener.setblocking(False)
 
         def accept() -> None:
@@ -197,10 +208,10 @@ def is_own_connection(connection: socket.socket) -> bool:
     return any(row[1:3] == wanted and int(row[7]) == os.geteuid() and row[9] != "0" for row in rows)
 
 
-def _serve_index(connection: socket.socket, hub_url: str) -> None:
+def _serve_index(connection: socket.socket, hub_url: str, label: str) -> None:
     from swarm.dropin.hosts.index import serve_connection  # most runs install nothing
 
-    threading.Thread(target=serve_connection, args=(connection, hub_url), daemon=True).start()
+    threading.Thread(target=serve_connection, args=(connection, hub_url, label), daemon=True).start()
 
 
 def _list_worker_variables(index_url: str) -> dict[str, str]:

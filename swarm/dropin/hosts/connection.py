@@ -24,6 +24,7 @@ from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts, Shell
 from swarm.dropin.hosts.trust import AddedHost
+from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import number_of
 from swarm.privacy.variables import list_inheritable, list_portable
 
@@ -122,7 +123,10 @@ class Connection:
         label: The label of its latest worker. ``cores`` and ``mode`` describe that too.
     """
 
-    def __init__(self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None) -> None:
+    def __init__(
+        self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None, upload: Upload
+    ) -> None:
+        self.upload: Final = upload
         self.place: Final = place
         self.added: Final = added
         self.slot: Final = Slot(
@@ -228,7 +232,7 @@ class Connection:
         shell.errors.clear()  # they are banners
 
     async def _prepare(self, shell: Shell) -> Plan:
-        setup = Setup(shell, self._services.supplies, lambda what: self._report(State.INSTALLING, what))
+        setup = Setup(shell, self._services.supplies, self.upload, lambda what: self._report(State.INSTALLING, what))
         keeping_alive = asyncio.create_task(shell.keep_alive())
         try:
             self.is_in_place = await setup.is_shared()
@@ -251,6 +255,7 @@ class Connection:
         if plan.sandbox is not None:
             options += [f"--grant={grant}" for grant in self._services.grants]
         link.send_message(
+            label=label,
             options=options,
             variables=self._list_variables(plan),
             python=plan.python,

@@ -3,26 +3,39 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
+import functools
+import http.client
 import netrc
 import os
-import shutil
+import ssl
 import tempfile
+import time
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterable
+from http import HTTPStatus
 from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from swarm.code.indexes import Indexes
+from swarm.dropin.hosts.resumable import Opener, locate_part, resume_download
 from swarm.dropin.hosts.shell import HostError
 from swarm.dropin.hosts.workspace import UNWRITABLE_ERRNOS, remove_expired, use_cache
 from swarm.net.certificates import trust_certificates
+from swarm.process.retention import measure_tree
 from swarm.process.xdg import get_xdg_home
 
 __all__: list[str] = []
 
 _TIMEOUT_S: Final = 60.0
+#: The pauses between attempts. They start again whenever an attempt has made progress.
+_PAUSES_S: Final = (0.1, 0.5, 2.0, 5.0)
+_BUSY_STATUSES: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+
+
+class DownloadUnavailable(HostError):
+    """A download keeps failing, but may succeed later."""
 
 
 def locate_cache() -> Path:
@@ -47,6 +60,21 @@ def _ensure_file(cache: Path, name: str, write: Callable[[Path], object]) -> Pat
     return path
 
 
+def ensure_wheel(url: str, sha256: str) -> Path:
+    """Return a wheel's file in the cache."""
+
+    def ensure(cache: Path) -> Path:
+        path = cache / f"wheel-{sha256}"
+        if not path.exists():
+            cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+            remove_expired(cache)
+            download(url, sha256, path)
+        path.touch()
+        return path
+
+    return use_cache(locate_cache(), ensure)
+
+
 def download(url: str, sha256: str, path: Path) -> None:
     """Save a file. It uses the login of an index on the same server, which hosts never see.
 
@@ -61,17 +89,35 @@ def download(url: str, sha256: str, path: Path) -> None:
         passwords.add_password(None, plain_url, *login, is_authenticated=True)
     https = urllib.request.HTTPSHandler(context=indexes.get_tls_context(url, trust_certificates))
     opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(passwords), https)
-    try:
-        with opener.open(plain_url, timeout=_TIMEOUT_S) as response, path.open("w+b") as file:
-            shutil.copyfileobj(response, file)
-            file.seek(0)
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
-    except (OSError, ValueError) as exc:
-        if isinstance(exc, OSError) and exc.errno in UNWRITABLE_ERRNOS:
-            raise
-        raise HostError(f"this machine cannot download {plain_url}: {getattr(exc, 'reason', exc)}") from None
-    if digest != sha256:
-        raise HostError(f"the download of {plain_url} is incomplete, or has another hash than expected")
+    _download_with_retries(functools.partial(opener.open, timeout=_TIMEOUT_S), plain_url, sha256, path)
+
+
+def _download_with_retries(open_url: Opener, url: str, sha256: str, path: Path) -> None:
+    pauses_s = list(_PAUSES_S)
+    most_bytes = 0
+    while not path.exists():
+        try:
+            resume_download(open_url, url, sha256, path)
+        except (OSError, ValueError, http.client.HTTPException) as exc:
+            if isinstance(exc, OSError) and exc.errno in UNWRITABLE_ERRNOS:
+                raise
+            message = f"this machine cannot download {url}: {getattr(exc, 'reason', exc)}"
+            if not _is_transient(exc):
+                raise HostError(message) from None
+            if (size_bytes := measure_tree(locate_part(path))) > most_bytes:
+                most_bytes = size_bytes
+                pauses_s = list(_PAUSES_S)
+            if not pauses_s:
+                raise DownloadUnavailable(message) from None
+            time.sleep(pauses_s.pop(0))
+
+
+def _is_transient(error: Exception) -> bool:
+    if isinstance(error, urllib.error.HTTPError):
+        return error.code in _BUSY_STATUSES or error.code >= HTTPStatus.INTERNAL_SERVER_ERROR
+    if isinstance(error, urllib.error.URLError):
+        return not isinstance(error.reason, ssl.SSLCertVerificationError | FileNotFoundError | str)
+    return not isinstance(error, ValueError)
 
 
 def name_file(url: str) -> str:

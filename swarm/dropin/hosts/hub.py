@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import json
 import os
 import socket
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from swarm.dropin.hosts.client import LISTENER, Survey
 from swarm.dropin.hosts.commands import build_commands
 from swarm.dropin.hosts.connection import Connection, Root, Services, State
-from swarm.dropin.hosts.downloads import download, ensure_cached, name_file
+from swarm.dropin.hosts.downloads import DownloadUnavailable, ensure_wheel, name_file
 from swarm.dropin.hosts.lifecycle import Failure, Lifecycle, Phase, Slot
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
@@ -23,6 +22,7 @@ from swarm.dropin.hosts.setup import Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts
 from swarm.dropin.hosts.start import Program
 from swarm.dropin.hosts.trust import find_added_host
+from swarm.dropin.hosts.uplink import Upload
 from swarm.errors import SwarmError
 
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 __all__: list[str] = []
 
 _TICK_S: Final = 0.25
+#: Indexes and proxies reset connections if there are many at once.
+_MAX_DOWNLOADS: Final = 4
 _MAX_REQUEST_BYTES: Final = 50_000_000
 
 
@@ -57,11 +59,13 @@ class Hub:
             added = find_added_host(place)
             for number, command in enumerate(commands, 1):
                 title = place.text if len(commands) == 1 else f"{place.text} #{number}"
-                connection = Connection(place, command, title, self._services, added)
+                upload = Upload([one.upload for one in self._connections.values()])
+                connection = Connection(place, command, title, self._services, added, upload)
                 self._connections[connection.slot] = connection
         #: It exists once a pool has offered its files.
         self.files: FileServer | None = None
         self._lifecycle: Final = Lifecycle(list(self._connections))
+        self._downloads: Final = asyncio.Semaphore(_MAX_DOWNLOADS)
         #: The package and the URL of each allowed wheel, by its hash.
         self._wheels: Final[dict[str, tuple[str, str]]] = {}
 
@@ -81,16 +85,25 @@ class Hub:
         return {sha256: name_file(url) for sha256, (name, url) in self._wheels.items() if name == package}
 
     async def fetch_wheel(self, sha256: str) -> Path | None:
-        """Return a wheel's file, or None if it is not allowed or cannot be downloaded."""
+        """Return a wheel's file, or None if it is not allowed or its index refuses it.
+
+        Raises:
+            DownloadUnavailable: Its index keeps failing.
+        """
         if sha256 not in self._wheels:
             return None
-        write = functools.partial(download, self._wheels[sha256][1], sha256)
         try:
-            async with self._services.supplies.locks[sha256]:
-                return await asyncio.to_thread(ensure_cached, f"wheel-{sha256}", write)
+            async with self._services.supplies.locks[sha256], self._downloads:
+                return await asyncio.to_thread(ensure_wheel, self._wheels[sha256][1], sha256)
         except (HostError, OSError) as exc:
-            self.messages.say_once(f"The hosts lack a package, because {exc}")
+            self.messages.say_once(f"The hosts lack a package, because {exc}", key="download")
+            if isinstance(exc, DownloadUnavailable):
+                raise
             return None
+
+    def get_upload(self, label: str) -> Upload:
+        """Return the transfers to the host of the worker with a label."""
+        return next((one.upload for one in self._connections.values() if one.label == label), Upload())
 
     async def _advance(self, group: asyncio.TaskGroup) -> None:
         now = time.monotonic()

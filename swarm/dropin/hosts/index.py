@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import html
 import http.server
 import json
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from swarm.dropin.hosts.resumable import resume_download
 from swarm.dropin.hosts.workspace import locate_cache, use_cache
 from swarm.process.inventory import has_lost_files, record_files
 
@@ -32,10 +34,10 @@ _WHEEL: Final = re.compile(r"/files/([0-9a-f]{64})/[^/]+")
 _OPENER: Final = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
-def serve_connection(connection: socket.socket, hub_url: str) -> None:
+def serve_connection(connection: socket.socket, hub_url: str, label: str) -> None:
     with connection, contextlib.suppress(OSError):  # uv closes a connection once it has read a wheel's metadata
         connection.setblocking(True)
-        _Handler(connection, ("", 0), hub_url)  # type: ignore[arg-type]
+        _Handler(connection, (label, 0), hub_url)  # type: ignore[arg-type]
 
 
 def install_archive(name: str, hub_url: str) -> Path:
@@ -49,15 +51,11 @@ def install_archive(name: str, hub_url: str) -> Path:
         record_files(directory / "files")
         return directory / "files"
 
-    return _ensure_cached(name, unpack)
-
-
-def _ensure_cached(name: str, create: Callable[[Path], Path]) -> Path:
-    """Return an entry of the cache. If it is missing, one of the hosts with this home creates it in a new directory."""
-    return use_cache(locate_cache(), lambda cache: _ensure_entry(cache / name, create))
+    return use_cache(locate_cache(), lambda cache: _ensure_entry(cache / name, unpack))
 
 
 def _ensure_entry(path: Path, create: Callable[[Path], Path]) -> Path:
+    """Return an entry of the cache. If it is missing, one of the hosts with this home creates it in a new directory."""
     with path.with_suffix(".lock").open("w") as lock:
         with contextlib.suppress(OSError):  # the file system has no locks, so each host creates it
             fcntl.flock(lock, fcntl.LOCK_EX)
@@ -72,16 +70,15 @@ def _ensure_entry(path: Path, create: Callable[[Path], Path]) -> Path:
     return path
 
 
-def _download(url: str, path: Path) -> Path:
+def _download(url: str, path: Path) -> None:
     with _OPENER.open(url) as response, path.open("wb") as file:
         shutil.copyfileobj(response, file)
         if response.length:
             raise ConnectionError("the download was cut off")
-    return path
 
 
 class _Handler(http.server.BaseHTTPRequestHandler):
-    """A handler whose ``server`` is the hub's URL."""
+    """A handler whose ``server`` is the hub's URL, and whose ``client_address`` has the worker's label."""
 
     def do_GET(self) -> None:
         try:
@@ -113,9 +110,10 @@ class _Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(page)
 
     def _send_wheel(self, sha256: str) -> None:
-        url = f"{self.server}/wheels/{sha256}"
+        url = f"{self.server}/wheels/{sha256}?label={self.client_address[0]}"
+        download = functools.partial(resume_download, _OPENER.open, url, sha256)
         try:
-            path = _ensure_cached(f"wheel-{sha256}", lambda directory: _download(url, directory / "wheel"))
+            path = use_cache(locate_cache(), lambda cache: download(cache / f"wheel-{sha256}"))
         except OSError as exc:
             if exc.errno is not None:
                 os.write(2, f"cannot save a package in {locate_cache()}: {exc.strerror}\n".encode())

@@ -32,9 +32,9 @@ class Messages:
     def say(self, message: str, hint: str | None = None) -> None:
         self._write("\n\t".join([*message.splitlines(), *(hint or "").splitlines()]))
 
-    def say_once(self, message: str) -> None:
-        if message not in self._said:
-            self._said.add(message)
+    def say_once(self, message: str, *, key: str | None = None) -> None:
+        if (key or message) not in self._said:
+            self._said.add(key or message)
             self._write(message)
 
     def add_loss(self, host: str, files: Sequence[str]) -> None:

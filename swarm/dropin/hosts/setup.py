@@ -14,7 +14,8 @@ from typing import Final, NamedTuple
 from swarm.dropin.hosts import archives, sameness
 from swarm.dropin.hosts.archives import Archive, Platform
 from swarm.dropin.hosts.client import get_own_installation
-from swarm.dropin.hosts.shell import HostError, Shell
+from swarm.dropin.hosts.shell import HostError, Shell, hash_file
+from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import list_names
 from swarm.formatting.sizes import format_bytes
 from swarm.process.inventory import COUNT_FILE
@@ -41,10 +42,11 @@ _COUNT_FILES: Final = f"""count() {{ find "$1" -type f ! -name '*.pyc' ! -name {
 is_whole() {{ [ "$(count "$1")" -ge "$(cat "$1/{COUNT_FILE}")" ] && touch "$1"; }} 2>/dev/null"""
 #: Another program may unpack the same archive at the same time, so it appears with one rename. A damaged directory may
 #: be in use, so it only gets the files that it lacks.
-_UNPACK: Final = f"""mkdir "$part.d" && tar -xzof "$part" -C "$part.d" && set -- "$part.d"/* &&
+_UNPACK: Final = f"""is_whole "$cache/$one" || {{
+mkdir "$part.d" && tar -xzof "$upload" -C "$part.d" && set -- "$part.d"/* &&
 count "$1" >"$1/{COUNT_FILE}" &&
-{{ mv -T "$1" "$cache/$one" 2>/dev/null || cp -an "$1/." "$cache/$one" || is_whole "$cache/$one"; }}; status=$?
-rm -rf "$part" "$part.d"; [ $status = 0 ]"""
+{{ mv -T "$1" "$cache/$one" 2>/dev/null || cp -an "$1/." "$cache/$one" || is_whole "$cache/$one"; }}; }}; status=$?
+rm -rf "$upload" "$part.d"; [ $status = 0 ]"""
 _CHECK_PYTHON: Final = """import ctypes, sqlite3, ssl, sys, venv, zlib
 assert sys.implementation.name == "cpython" and "%d.%d" % sys.version_info[:2] + sys.abiflags == sys.argv[1]
 print(sys._base_executable)"""
@@ -108,7 +110,8 @@ class Supplies:
 class Setup:
     """The preparation of one host. ``on_installing`` gets a description of what is about to be sent."""
 
-    def __init__(self, shell: Shell, supplies: Supplies, on_installing: Callable[[str], None]) -> None:
+    def __init__(self, shell: Shell, supplies: Supplies, upload: Upload, on_installing: Callable[[str], None]) -> None:
+        self._upload: Final = upload
         self._shell: Final = shell
         self._supplies: Final = supplies
         self._on_installing: Final = on_installing
@@ -225,14 +228,29 @@ class Setup:
             names = " ".join(archive.name for archive in wanted)
             _, output = await self._shell.run(f'for one in {names}; do is_whole "$cache/$one" || echo "$one"; done')
             missing = [archive for archive in wanted if archive.name in output.split()]
-            paths = await asyncio.gather(*map(self._supplies.build, missing))
-            if missing and not is_quiet:
-                titles = list(dict.fromkeys(archive.title for archive in missing))
-                self._on_installing(f"{list_names(titles)} ({format_bytes(sum(map(os.path.getsize, paths)))})")
-            for archive, path in zip(missing, paths, strict=True):
-                status, output = await self._shell.send_file(path)
-                if status == 0:
-                    status, output = await self._shell.run(f"one={archive.name}; {_UNPACK}")
-                if status:
-                    break
-        return status, output
+            return await self._send(missing, is_quiet=is_quiet)
+
+    async def _send(self, missing: Sequence[Archive], *, is_quiet: bool) -> tuple[int, str]:
+        """Send and unpack some archives. An unfinished upload stays in the cache, and a later run continues it."""
+        paths = await asyncio.gather(*map(self._supplies.build, missing))
+        offsets = []
+        for path in paths:
+            await self._select_upload(path)
+            offsets.append(await self._shell.count_received(path))
+        if missing and not is_quiet:
+            titles = list(dict.fromkeys(archive.title for archive in missing))
+            size = format_bytes(sum(map(os.path.getsize, paths)) - sum(offsets))
+            self._on_installing(f"{list_names(titles)} ({size}{' left' if any(offsets) else ''})")
+        for archive, path, offset in zip(missing, paths, offsets, strict=True):
+            await self._select_upload(path)
+            status, output = await self._shell.send_file(path, self._upload, offset)
+            if status == 0:
+                status, output = await self._shell.run(f"one={archive.name}; {_UNPACK}")
+            if status:
+                await self._shell.run('rm -f "$upload"')  # it would keep the disk full
+                return status, output
+        return 0, ""
+
+    async def _select_upload(self, path: Path) -> None:
+        # Archives of one name can differ in their bytes, because they record times.
+        await self._shell.run(f'upload="$cache/upload-{await asyncio.to_thread(hash_file, path)}"')

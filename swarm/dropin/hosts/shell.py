@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import hashlib
 import os
+import re
 import shlex
 import signal
 import time
@@ -24,6 +26,7 @@ from swarm.dropin.hosts.client import PROMPT_FILE, Installation
 from swarm.dropin.hosts.commands import LOGGED_IN, READ_LIMIT_S, Command
 from swarm.dropin.hosts.link import PING_INTERVAL_S, LinkLost, Socket
 from swarm.dropin.hosts.places import Place
+from swarm.dropin.hosts.uplink import Upload
 from swarm.errors import SwarmError
 from swarm.process.locks import is_held
 
@@ -48,10 +51,13 @@ done
 exit
 }}
 """
-#: The shell must not run the rest of a piece as requests. tee reads it all even if it cannot write, and then returns 1.
+#: The shell must not run the rest of a piece as requests, so it reads it all even if it cannot write. Another program
+#: may be sending the same file, so a piece is written at its offset instead of being appended.
 _RECEIVE: Final = """answer 0
-timeout {limit_s} sh -c 'trap "" XFSZ; head -c {size_bytes} | tee -a "$0" >/dev/null' "$part"
+timeout {limit_s} sh -c 'trap "" XFSZ; head -c {size_bytes} |
+{{ dd of="$0" bs=64k seek={offset} oflag=seek_bytes conv=notrunc status=none || ! cat >/dev/null; }}' "$upload"
 case $? in 0) ;; 1) false;; *) exit;; esac"""
+_DESCRIBE_UPLOAD: Final = """size=$(wc -c <"$upload") && echo $size $(head -c $size "$upload" | sha256sum)"""
 #: A transfer starts with pieces that fit the time limit at 10 kB/s. They grow while they take less than ``_PIECE_S``.
 _FIRST_PIECE_BYTES: Final = 400_000
 _MAX_PIECE_BYTES: Final = 16_000_000
@@ -136,15 +142,25 @@ class Shell:
             await asyncio.sleep(PING_INTERVAL_S)
             await asyncio.shield(self._ping())  # its answer must be read
 
-    async def send_file(self, path: Path) -> tuple[int, str]:
-        """Copy a file to ``$part``, and return the status and the output."""
+    async def count_received(self, path: Path) -> int:
+        """Return how many of a file's first bytes are in ``$upload``, or 0 if those are damaged."""
+        _, output = await self.run(_DESCRIBE_UPLOAD)
+        found = re.match(r"(\d+) (\w+)", output)
+        if found and found[2] == await asyncio.to_thread(hash_file, path, int(found[1])):
+            return int(found[1])
+        return 0
+
+    async def send_file(self, path: Path, upload: Upload, offset: int = 0) -> tuple[int, str]:
+        """Copy a file to ``$upload`` from an offset on, and return the status and the output."""
         size_bytes = _FIRST_PIECE_BYTES
         with path.open("rb") as file:
+            file.seek(offset)
             while piece := file.read(size_bytes):
-                started_at = time.monotonic()
-                async with self._lock:
-                    await self._exchange(_RECEIVE.format(size_bytes=len(piece), limit_s=READ_LIMIT_S))
+                async with upload.take_turn(len(piece)), self._lock:
+                    started_at = time.monotonic()
+                    await self._exchange(_RECEIVE.format(size_bytes=len(piece), offset=offset, limit_s=READ_LIMIT_S))
                     status, output = await self._send(piece, 2 * READ_LIMIT_S)
+                offset += len(piece)
                 if status:
                     return status, output
                 factor = 2 if time.monotonic() - started_at < _PIECE_S else 0.5
@@ -240,6 +256,11 @@ class Shell:
         while line := await _read_line(self._process.stderr):
             if line.strip():
                 self.errors.append(line.strip())
+
+
+def hash_file(path: Path, size_bytes: int | None = None) -> str:
+    """Return the SHA-256 of a file, or of its first bytes."""
+    return hashlib.sha256(path.read_bytes()[:size_bytes]).hexdigest()
 
 
 async def _read_line(reader: asyncio.StreamReader) -> str:

@@ -23,6 +23,8 @@ EXPIRY_S: Final = 30 * 24 * 3600
 UNWRITABLE_ERRNOS: Final = (errno.EACCES, errno.EDQUOT, errno.ENOSPC, errno.EROFS)
 #: These are in a worker's data directory: its inputs and environments, and the file by which it knows the directory.
 _KEPT_NAMES: Final = ("inputs", "lock")
+#: This file in a workspace has the port of its package index.
+PORT_FILE: Final = "index-port"
 
 
 def locate_cache() -> Path:
@@ -80,7 +82,7 @@ def _choose_parent() -> Path:
 
 def _clear(workspace: Path) -> None:
     for path in [*workspace.iterdir(), *workspace.glob("worker/*")]:
-        if path.name not in ("held", "worker", *_KEPT_NAMES):
+        if path.name not in ("held", "worker", PORT_FILE, *_KEPT_NAMES):
             _remove(path)
 
 

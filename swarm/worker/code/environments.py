@@ -71,6 +71,8 @@ REPORTED_WAIT_S: Final = 3.0
 #: Earlier downloads cannot be evicted during a build, so they go first if they take more than this of the disk limit.
 MAX_DOWNLOADS_SHARE: Final = 0.25
 _MARKER_FILE: Final = "build-id"
+#: A build with this file has all of its packages. If it is interrupted, the next one only finishes compiling them.
+_UNPACKED_FILE: Final = "unpacked"
 _INSTALL_OPTIONS: Final = (
     *("--no-build", "--no-compile-bytecode", "--no-python-downloads"),
     *("--link-mode=hardlink", "--quiet", "--color=never"),
@@ -333,10 +335,35 @@ class Environments:
             log.info("environment_building", packages=len(plan.requirements), python=plan.python.version)
         started_at = trio.current_time()
         self._built.pop(plan.name, None)
-        await workspace.clear()
         venv = workspace.path / "venv"
         linked = workspace.path / "linked"
-        missing = await self._link_from_bases(plan, linked)
+        unpacked = workspace.path / _UNPACKED_FILE
+        if not unpacked.exists() or await trio.to_thread.run_sync(has_lost_files, workspace.path):
+            unpacked.unlink(missing_ok=True)
+            await self._unpack(plan, workspace)
+            await trio.to_thread.run_sync(record_files, workspace.path)
+            (workspace.path / "requirements.txt").rename(unpacked)
+        installed = unpacked.read_text().splitlines()
+        if installed:
+            # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
+            processes = max(1, count_cores() // len(self._builds))
+            options = ("-qq", f"-j{processes}", "-x", "/tests/", str(venv / "lib"))
+            with contextlib.suppress(CommandKilled):  # the status is ignored too, because some files do not compile
+                await self._run([plan.python.executable, "-I", "-S", "-m", "compileall", *options], workspace)
+        unpacked.unlink()
+        if linked.exists():  # this is last, so that uv and the compiler cannot write to the files of a base
+            await trio.to_thread.run_sync(move_into, linked, venv)
+            await trio.to_thread.run_sync(delete_tree, linked)
+        (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
+        await trio.to_thread.run_sync(record_files, workspace.path)
+        took_s = round(trio.current_time() - started_at, 1)
+        log.info("environment_built", took_s=took_s, reused=len(plan.requirements) - len(installed))
+
+    async def _unpack(self, plan: Plan, workspace: Workspace) -> None:
+        """Fill a workspace with a new environment that lacks its bytecode, and with the packages of its bases."""
+        await workspace.clear()
+        venv = workspace.path / "venv"
+        missing = await self._link_from_bases(plan, workspace.path / "linked")
         file = workspace.path / "requirements.txt"
         file.write_text("\n".join(missing))
         python = [plan.python.executable, "-I", "-S"]
@@ -349,18 +376,6 @@ class Environments:
         if missing:
             await self._install(plan.python, ["sync", str(file), f"--python={venv}", "--require-hashes"])
             await workspace.measure()
-            # The sandbox cannot write bytecode, and importing a large package without it takes several times as long.
-            processes = max(1, count_cores() // len(self._builds))
-            command = [*python, "-m", "compileall", "-qq", f"-j{processes}", "-x", "/tests/", str(venv / "lib")]
-            with contextlib.suppress(CommandKilled):
-                await self._run(command, workspace)  # some packages have files that do not compile
-        if linked.exists():  # this is last, so that uv and the compiler cannot write to the files of a base
-            await trio.to_thread.run_sync(move_into, linked, venv)
-            await trio.to_thread.run_sync(delete_tree, linked)
-        (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
-        await trio.to_thread.run_sync(record_files, workspace.path)
-        took_s = round(trio.current_time() - started_at, 1)
-        log.info("environment_built", took_s=took_s, reused=len(plan.requirements) - len(missing))
 
     async def _link_from_bases(self, plan: Plan, directory: Path) -> Sequence[str]:
         """Link the packages that earlier environments have into a directory, and return the other requirements."""

@@ -64,6 +64,38 @@ async def test_a_later_package_extends_the_requesters_environment(tmp_path):
     assert done.stdout.decode() == f"{later}/{SITE}/base/__init__.py\n"
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_the_next_worker_finishes_an_interrupted_build_unless_it_has_lost_files(tmp_path, is_damaged):
+    index = Index(tmp_path / "index")
+    plan = Plan(BASE_PYTHON, (f"base == 1.0 --hash=sha256:{index.add('base', '1.0')}",))
+    commands = Commands({**os.environ, **index.environment}, 10**8, None, print, Watch(Limits(), None))
+
+    async def build(*, stops_at=None):
+        async def run(command, workspace):
+            if stops_at in command:
+                nursery.cancel_scope.cancel()
+            return await commands.run(command, workspace)
+
+        cache = open_cache(tmp_path, 10**8, blocks, Storage(blocks, owed=list))
+        async with trio.open_nursery() as nursery:
+            environments = Environments(cache, SimpleNamespace(variables={}, run=run), pytest.fail, nursery.start_soon)
+            while True:
+                with contextlib.suppress(TaskDeferred), Presence("job", "alice").run("f"):
+                    async with environments.open(plan):
+                        return
+
+    with contextlib.closing(BlockStore(tmp_path / "blocks", max_bytes=None)) as blocks:
+        await build(stops_at="compileall")
+        (package,) = tmp_path.glob(f"inputs/*/venv/{SITE}/base")
+        (package / "earlier.pyc").touch()
+        if is_damaged:
+            (package / "__init__.py").unlink()
+        await build()
+
+    assert list(package.glob("__pycache__/__init__.*.pyc"))
+    assert (package / "earlier.pyc").exists() is not is_damaged
+
+
 @pytest.mark.parametrize(
     ("files", "linked"),
     [

@@ -15,6 +15,7 @@ from swarm.dropin.hosts import sameness
 from swarm.dropin.hosts.commands import Command
 from swarm.dropin.hosts.link import Kind, Link, LinkLost
 from swarm.dropin.hosts.shell import Shell
+from swarm.dropin.hosts.uplink import Upload
 
 pytestmark = pytest.mark.asyncio
 
@@ -98,19 +99,52 @@ async def test_a_shell_behind_a_chatty_login_gets_scripts_and_files_unchanged(tm
 
     async with open_shell("sh", "-c", "echo Hello; printf 'no newline'; exec sh") as shell:
         assert await shell.run("printf '%s\\n' 'a\\nb' 'c\nd'; false") == (1, "a\\nb\nc\nd")
-        await shell.run(f"part={tmp_path}/part")
-        await shell.send_file(tmp_path / "sent")
-        assert await shell.run(f'cmp "$part" {tmp_path}/sent') == (0, "")
+        await shell.run(f"upload={tmp_path}/part")
+        await shell.send_file(tmp_path / "sent", Upload())
 
-    assert not (tmp_path / "part").exists()
+    assert (tmp_path / "part").read_bytes() == (tmp_path / "sent").read_bytes()
+
+
+@pytest.mark.parametrize(("kept", "offset"), [(b"0123", 4), (b"01\0\0", 0), (b"0123456789", 10), (None, 0)])
+async def test_an_upload_continues_after_the_intact_part_of_an_earlier_run(tmp_path, kept, offset):
+    (tmp_path / "sent").write_bytes(b"0123456789")
+    if kept:
+        (tmp_path / "part").write_bytes(kept)
+
+    async with open_shell("sh") as shell:
+        await shell.run(f"upload={tmp_path}/part")
+        assert await shell.count_received(tmp_path / "sent") == offset
+        await shell.send_file(tmp_path / "sent", Upload(), offset)
+
+    assert (tmp_path / "part").read_bytes() == b"0123456789"
+
+
+@pytest.mark.parametrize(
+    ("first_mb", "second_mb", "now", "waits"),
+    [
+        pytest.param(2, 1, 1.5, True, id="slow uplink"),
+        pytest.param(2, 1, 3.0, False, id="the first has finished"),
+        pytest.param(50, 50, 1.5, False, id="fast uplink"),
+        pytest.param(0.5, 5, 1.5, False, id="slow first host"),
+    ],
+)
+def test_a_host_waits_for_an_earlier_one_only_on_a_slow_uplink(first_mb, second_mb, now, waits):
+    first = Upload()
+    second = Upload([first])
+    first.record(first_mb * 1e6, 0.0, now=1.0)
+    assert not second.must_wait(now=now)  # its rate is unknown
+    second.record(second_mb * 1e6, 0.0, now=1.0)
+
+    assert second.must_wait(now=now) is waits
+    assert not first.must_wait(now=now)
 
 
 async def test_the_rest_of_a_file_that_cannot_be_written_is_not_run(tmp_path):
     (tmp_path / "sent").write_text(f"touch {tmp_path}/ran\n" * 1000)
 
     async with open_shell("sh") as shell:
-        await shell.run(f"part={tmp_path}/missing/part")
-        status, _ = await shell.send_file(tmp_path / "sent")
+        await shell.run(f"upload={tmp_path}/missing/part")
+        status, _ = await shell.send_file(tmp_path / "sent", Upload())
         assert status == 1
         assert await shell.run("echo next") == (0, "next")
 

@@ -96,6 +96,46 @@ def test_a_download_uses_the_login_of_its_own_index_and_checks_the_hash(tmp_path
     assert (tmp_path / "a").read_bytes() == b"wheel"
 
 
+@pytest.mark.parametrize(
+    ("kept", "responses", "offsets"),
+    [
+        pytest.param(b"", ["cut"] * 6 + ["range"], [0, 1, 2, 3, 4, 5, 6], id="cut off often"),
+        pytest.param(b"", ["closed", 503, "range"], [0, 0, 0], id="busy index"),
+        pytest.param(b"0123", ["range"], [4], id="earlier run"),
+        pytest.param(b"0123", ["whole"], [4], id="no ranges"),
+        pytest.param(b"oops", ["range", "range"], [4, 0], id="damaged part"),
+        pytest.param(b"0123456789", [416], [10], id="complete part"),
+    ],
+)
+def test_a_download_is_retried_from_where_it_stopped(tmp_path, kept, responses, offsets):
+    data = b"0123456789"
+    requested = []
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            response = responses[len(requested)]
+            requested.append(int(self.headers.get("Range", "0").removeprefix("bytes=").rstrip("-")))
+            if isinstance(response, int):
+                self.send_error(response)
+            elif response != "closed":
+                body = data if response == "whole" else data[requested[-1] :]
+                self.send_response(200 if body == data else 206)
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body[:1] if response == "cut" else body)
+
+    (tmp_path / "a.part").write_bytes(kept)
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            download(f"http://127.0.0.1:{server.server_port}/a.whl", hashlib.sha256(data).hexdigest(), tmp_path / "a")
+        finally:
+            server.shutdown()
+
+    assert requested == offsets
+    assert (tmp_path / "a").read_bytes() == data
+
+
 def test_a_workspace_keeps_only_its_cache_and_that_expires(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with open_workspace() as first, open_workspace() as second:
