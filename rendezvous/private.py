@@ -106,6 +106,12 @@ class _Root:
     def count_processes(self, label: str) -> int:
         return self._api.result().count_processes(label)
 
+    def get_address(self, label: str) -> str:
+        return self._api.result().get_address(label)
+
+    def is_preparing(self, label: str) -> bool:
+        return self._api.result().is_preparing(label)
+
     async def count_tasks(self) -> dict[str, tuple[int, int]]:
         if not self._api.done() or self._api.exception():
             return {}

@@ -87,6 +87,14 @@ class HostsApi:
             return 0
         return worker.facts.resources.cores
 
+    def get_address(self, label: str) -> str:
+        worker = self._find(label)
+        return "" if worker is None else worker.ref.address
+
+    def is_preparing(self, label: str) -> bool:
+        worker = self._find(label)
+        return worker is not None and bool(worker.preparations)
+
     async def count_tasks(self) -> dict[str, tuple[int, int]]:
         active = await self._server.ledger.read(lambda reader: reader.active_by_worker())
         counts = {}
@@ -176,7 +184,7 @@ def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> we
         try:
             path = await hub.fetch_wheel(request.match_info["sha256"])
         except DownloadUnavailable:
-            raise web.HTTPServiceUnavailable from None
+            return web.Response(status=HTTPStatus.SERVICE_UNAVAILABLE)  # the API would turn an exception into 400
         if path is None:
             raise web.HTTPNotFound
         with path.open("rb") as file:
@@ -220,7 +228,7 @@ async def _send_in_turn(request: web.Request, file: BinaryIO, upload: Upload) ->
     wanted = re.fullmatch(r"bytes=(\d{1,15})-", request.headers.get("Range", ""))
     offset = int(wanted[1]) if wanted else 0
     if offset >= size_bytes:
-        raise web.HTTPRequestRangeNotSatisfiable
+        return web.Response(status=HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE)
     response = web.StreamResponse()
     response.content_length = size_bytes - offset
     if offset:

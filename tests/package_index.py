@@ -90,6 +90,8 @@ class IndexServer(http.server.ThreadingHTTPServer):
         self.url = f"{'http' if tls is None else 'https'}://127.0.0.1:{self.server_port}"
         self.environment = {"UV_DEFAULT_INDEX": self.url}
         self.sent_bytes = 0
+        #: This many further downloads of wheels end before their first byte.
+        self.cut_downloads = 0
         self.is_waiting = False
         self.gate = threading.Event()
         threading.Thread(target=self.serve_forever, daemon=True).start()
@@ -102,6 +104,9 @@ class IndexServer(http.server.ThreadingHTTPServer):
 
 class _Handler(http.server.SimpleHTTPRequestHandler):
     def copyfile(self, source, output):
+        if self.path.endswith(".whl") and self.server.cut_downloads > 0:
+            self.server.cut_downloads -= 1
+            return
         if self.path.startswith("/slow") and self.path.endswith(".whl"):
             self.server.is_waiting = True
             self.server.gate.wait()

@@ -16,6 +16,7 @@ import attrs
 
 from swarm.dropin.calls import Call, Receiver, Series
 from swarm.dropin.counts import POOLS
+from swarm.dropin.demand import DEMAND
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.own import Chunk
 from swarm.dropin.lanes.base import Lane
@@ -30,7 +31,7 @@ from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_e
 from swarm.dropin.planning import Planner
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
-from swarm.dropin.reasons import NeedsThisMachine
+from swarm.dropin.reasons import ONE_PROCESS, NeedsThisMachine
 from swarm.dropin.recorder import Recorder, open_runs
 from swarm.dropin.replay import Replay
 from swarm.dropin.routing import Router
@@ -273,6 +274,8 @@ class Core:
             workers = self._sender.lane
         elif self._pool.placement is Placement.BOTH and self._pool.processes.max_workers != 1:
             workers = self._helpers = HelperLane(self._pool, self._program)
+        elif self._pool.placement is Placement.BOTH:
+            POOLS.add_obstacle("The pool", ONE_PROCESS)
         scheduler = Scheduler(self.own, workers, is_sharing=self._helpers is not None)
         if self._sender is not None:
             self._sender.dispatcher.on_poll = scheduler.poll
@@ -281,6 +284,8 @@ class Core:
             self._clock.start()
         if self._helpers is not None:
             self._helpers.on_poll = scheduler.poll
+            if self._pool.options.places:
+                scheduler.on_load = functools.partial(DEMAND.record, open_hub(self._pool.options), self.own.size)
         return scheduler
 
     def _plan(self, chunk: Chunk, start: int, series: Series) -> tuple[bool, int]:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import collections
 from collections.abc import Collection
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
+
+if TYPE_CHECKING:
+    from swarm.dropin.reasons import Obstacle
 
 __all__: list[str] = []
 
@@ -45,6 +48,10 @@ class Pools:
         differing: Those whose results on workers have turned out to differ.
         applied: The number of each function's results from workers that the program has got.
         staying: The reason for each function that workers no longer get.
+        by_worker: The number of this run's results from each worker that the program has got, by its address.
+        obstacles: The first obstacle of each kind, with the subject that it has kept here.
+        needs_added_hosts: Other hosts have been excluded from a job.
+        needs_hosts_in_place: The same.
     """
 
     count: int = 0
@@ -54,6 +61,14 @@ class Pools:
     differing: set[str] = attrs.field(factory=set)
     applied: collections.Counter[str] = attrs.field(factory=collections.Counter)
     staying: dict[str, str] = attrs.field(factory=dict)
+    by_worker: collections.Counter[str | None] = attrs.field(factory=collections.Counter)
+    obstacles: dict[str, tuple[str, Obstacle]] = attrs.field(factory=dict)
+    needs_added_hosts: bool = False
+    needs_hosts_in_place: bool = False
+
+    def add_obstacle(self, subject: str, obstacle: Obstacle) -> None:
+        if obstacle.kind is not None:
+            self.obstacles.setdefault(obstacle.kind, (subject, obstacle))
 
 
 POOLS: Final = Pools()

@@ -5,11 +5,13 @@ The notices and ``docs/reference/obstacles.md`` are made from these records, so 
 
 from __future__ import annotations
 
+import os
 from typing import Final, NamedTuple
 
 from swarm.content.environment import Kind
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
 from swarm.errors import SwarmError
+from swarm.pool.notices import choose_shared_path
 
 __all__: list[str] = []
 
@@ -29,6 +31,8 @@ class Obstacle(NamedTuple):
         is_conflict: It counts only while the own lane runs calls too.
         spoils_others: The function's other attempts cannot be relied on either.
         loses_output: If the attempt is kept, the run is incomplete.
+        options: The words for ``swarm python --on`` that remove it.
+        needs_trust: ``swarm hosts add`` removes it.
     """
 
     kind: str | None
@@ -39,10 +43,13 @@ class Obstacle(NamedTuple):
     is_conflict: bool = False
     spoils_others: bool = False
     loses_output: bool = False
+    options: tuple[str, ...] = ()
+    needs_trust: bool = False
 
     def about(self, *details: object) -> Obstacle:
         """Return a copy whose placeholders are filled in."""
-        return self._replace(cause=self.cause.format(*details), remedy=self.remedy.format(*details))
+        options = tuple(word.format(*details) for word in self.options)
+        return self._replace(cause=self.cause.format(*details), remedy=self.remedy.format(*details), options=options)
 
     @property
     def clause(self) -> str:
@@ -186,6 +193,7 @@ FULL_ROOT: Final = Obstacle(
     "the arguments and results that --on keeps on this disk have reached their limit",
     "To raise it, set SWARM_JOURNAL_MB.",
 )
+ONE_PROCESS: Final = Obstacle("pool", "it has one process, which runs its calls in order", "Give it more processes.")
 POOL_SUBCLASS: Final = Obstacle("pool", "{} is a subclass of {}", "Use the library's own class.")
 START_METHOD: Final = Obstacle("pool", "it starts its processes with {}", "Use its default start method.")
 DILL_SETTING: Final = Obstacle("pool", "it uses dill's setting {}", "Keep that setting's default.")
@@ -197,7 +205,10 @@ NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with
 
 # What a worker's attempt has lacked. See also ``describe_difference``.
 NETWORK: Final = Obstacle(
-    Kind.NETWORK, "it needs the network{}", "To let workers help, their owners can start them with --grant network."
+    Kind.NETWORK,
+    "it needs the network{}",
+    "To let workers help, their owners can start them with --grant network.",
+    options=("--grant", "network"),
 )
 LOCAL_SERVER: Final = Obstacle(
     Kind.LISTENER,
@@ -208,6 +219,8 @@ LISTED_DIRECTORY: Final = Obstacle(
     Kind.PATH,
     "it listed the working directory, which has files that are not shared, such as:\n  {}",
     "To share them all, add --read . before the script's name, or read=['.'].",
+    options=("--read", "."),
+    needs_trust=True,
 )
 WITHHELD_FILE: Final = Obstacle(
     Kind.PATH, "it looked for a file that is not sent with its directory:\n  {0}", "To send it, add --read {0}"
@@ -243,7 +256,9 @@ HOST_OUTPUT: Final = Obstacle(
     Kind.WRITTEN, "it tried to write on its host's own disk, in:\n  {}", _USE_SHARED_DISK, loses_output=True
 )
 INCOMPLETE_RECORD: Final = Obstacle(Kind.UNOBSERVED, "it could not be observed completely:\n\t{}")
-WITHHELD_VARIABLE: Final = Obstacle("withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True)
+WITHHELD_VARIABLE: Final = Obstacle(
+    "withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True, options=("--env", "{}")
+)
 LIBRARY_CACHE: Final = Obstacle(
     Kind.CACHE, "it looked for files in a cache that only this machine has:\n  {0}", "To share it, use:\n  {1} …"
 )
@@ -266,7 +281,7 @@ UNCONFIRMED_ERROR: Final = Obstacle(
 )
 
 # What a worker has returned.
-UNSAFE_RESULT: Final = Obstacle("result", "a worker cannot return its result:\n\t{}")
+UNSAFE_RESULT: Final = Obstacle("result", "a worker cannot return its result:\n\t{}", needs_trust=True)
 TEMPORARY_RESULT: Final = Obstacle(
     "temporary",
     "its result names a temporary file",
@@ -290,7 +305,7 @@ RETURNED_ARGUMENT: Final = Obstacle(
     spoils_others=True,
 )
 LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
-REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}")
+REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}", needs_trust=True)
 DIFFERENT_RESULT: Final = Obstacle(
     "difference",
     "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
@@ -331,9 +346,14 @@ def describe_difference(kind: Kind, name: str, *, is_in_place: bool = False) -> 
     """Return the obstacle for a worker's observation. ``swarm.Pool`` warns of those too, and so it has their texts."""
     cause, remedy = NOTICES.describe_difference(kind, name)
     loses_output = kind in (Kind.DESTINATION, Kind.READ_ONLY, Kind.WRITTEN)
+    options: tuple[str, ...] = ()
     if is_in_place and (loses_output or kind is Kind.PATH):
         remedy = _USE_SHARED_DISK
-    return Obstacle(kind, cause, remedy, loses_output=loses_output)
+    elif loses_output or kind is Kind.PATH:
+        options = ("--files" if loses_output else "--read", os.path.expanduser(choose_shared_path(name)))
+    elif kind is Kind.VARIABLE:
+        options = ("--env", name)
+    return Obstacle(kind, cause, remedy, loses_output=loses_output, options=options, needs_trust=bool(options))
 
 
 def describe_error(error: BaseException) -> Obstacle:

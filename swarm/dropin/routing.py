@@ -85,6 +85,7 @@ class Router:
         if isinstance(error, ConfigurationError) and not self.placement.falls_back:
             raise error
         obstacle = reasons.describe_error(error)
+        POOLS.add_obstacle(subject, obstacle)
         POOLS.staying[subject] = obstacle.headline
         NOTICES.add(obstacle.explain(subject))
 
@@ -92,12 +93,14 @@ class Router:
         """Do the same for one call that has a secret. Other calls of its function may have none."""
         if not self.placement.falls_back:
             raise error from None
+        POOLS.add_obstacle(f"{function}()", reasons.describe_error(error))
         NOTICES.add(reasons.describe_error(error).explain(f"A call of {function}()"), key=f"{function} has a secret")
 
     def keep_call(self, function: str, obstacle: Obstacle) -> None:
         """Say once why a call runs on this machine, and stop offering a function that keeps failing."""
         if obstacle.kind is None:
             return
+        POOLS.add_obstacle(f"{function}()", obstacle)
         if obstacle.spoils_others:
             self._spoiled.add(function)
             POOLS.staying[f"{function}()"] = obstacle.headline

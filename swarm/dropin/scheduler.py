@@ -60,6 +60,7 @@ class Scheduler:
         unfinished: The number of calls that may still have to run.
         on_idle: Called when that has become 0, before the last calls finish.
         on_tick: Called by ``run_clock``.
+        on_load: Gets the number of running groups and waiting calls at each tick, and the tick's length.
     """
 
     def __init__(self, own: Lane, workers: Lane | None = None, *, is_sharing: bool = False) -> None:
@@ -67,6 +68,7 @@ class Scheduler:
         self.unfinished = 0
         self.is_terminated = False
         self.on_tick: Callable[[], None] = lambda: None
+        self.on_load: Callable[[int, float], None] | None = None
         self.on_idle: Callable[[], None] = lambda: None
         self._own: Final = own
         self._workers: Final = workers
@@ -226,6 +228,9 @@ class Scheduler:
             with contain_callback_errors():  # it may read the program's input
                 self.on_tick()
             self._advance()
+            if self.on_load is not None:
+                scheduled = sum(map(len, (*self._lanes.values(), self._waiting, self._staying)))
+                self.on_load(scheduled or self.unfinished, _SHARING_TICK_S)  # calls may bypass the queues
         self.on_idle()  # a pool that was never closed still has its globals
 
     def poll(self) -> None:

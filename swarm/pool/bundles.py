@@ -233,10 +233,18 @@ class Bundle:
                 Path(directory, _RENEWALS_FILE).write_text(str(self._renewals))
             ref = self._upload(Path(directory))
         if not self._versions and not project.is_in_place and (project.files or project.dependencies.names):
-            self._notices.add(_describe(project, ref))
+            self._announce(project, ref)
         self._current = project
         self._versions[ref] = project
         return ref
+
+    def _announce(self, project: Project, ref: ContentRef) -> None:
+        lines = [f"Sending code to the workers ({format_bytes(ref.size_bytes)}):", *_describe(project)]
+        if project.layout is None:
+            self._notices.add("\n  ".join([*lines, f"version {ref.cid}"]))
+        else:  # a drop-in's version omits the script, and so identifies nothing
+            names = sorted(map(str, (*project.files, *self.project.package_names)))
+            self._notices.disclose("\n  ".join(lines), key=f"code {names} {bool(project.argv)}")
 
 
 def read_environment(result: Result) -> EnvironmentReport | None:
@@ -266,13 +274,13 @@ def _has_failed_for(result: Result, names: Collection[str]) -> bool:
     return any(re.search(rf"(?i)\b{re.escape(name)}\b", text) for name in names for text in texts)
 
 
-def _describe(project: Project, bundle: ContentRef) -> str:
+def _describe(project: Project) -> list[str]:
     dependencies = project.dependencies
     paths = sorted(str(path) for path, file in project.files.items() if SITE_DIRECTORIES.isdisjoint(file.parts))
     listed = ", ".join(paths[:_MAX_LISTED_FILES])
     if len(paths) > _MAX_LISTED_FILES:
         listed += f" and {len(paths) - _MAX_LISTED_FILES} more"
-    lines = [f"Sending code to the workers ({format_bytes(bundle.size_bytes)}):"]
+    lines = []
     if paths:
         lines.append(f"{number_of(len(paths), 'file')}: {listed}")
     installed = {path.parts[0].partition("-")[0] for path in project.files if path.parts[0].endswith("-info")}
@@ -282,4 +290,4 @@ def _describe(project: Project, bundle: ContentRef) -> str:
         lines.append(f"a list of {number_of(len(names), 'package')}, from {dependencies.source}")
     if project.argv:
         lines.append("the command line, which the code reads")
-    return "\n  ".join([*lines, f"version {bundle.cid}"])
+    return lines

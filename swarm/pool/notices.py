@@ -20,6 +20,7 @@ from swarm.privacy.names import is_environment
 
 if TYPE_CHECKING:
     from swarm.code.dependencies import Dependencies
+    from swarm.pool.disclosures import Disclosures
 
 __all__: list[str] = []
 
@@ -68,6 +69,8 @@ class Notices:
         self._remedies: Final = remedies or {}
         #: The kinds of differences that sharing each path would remove.
         self.suggested_paths: Final[dict[str, set[Kind]]] = collections.defaultdict(set)
+        #: The record for each set of hosts. A standing swarm has None, because its workers may be others in each run.
+        self.audiences: Final[dict[object, Disclosures | None]] = {}
         self._messages: Final[set[str]] = set()
         self._packages: Final[set[str]] = set()
         self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
@@ -83,6 +86,18 @@ class Notices:
         if new := [name for name in names if f"{heading} {name}" not in self._messages]:
             self._messages.update(f"{heading} {name}" for name in new)
             self.add(f"{heading}: {', '.join(new)}")
+
+    def disclose(self, message: str, *, key: str | None = None) -> None:
+        """Say what leaves this machine, unless the previous run has said the same about the same hosts."""
+        if self._record_disclosure(key or message):
+            self.add(message, key=key)
+
+    def disclose_names(self, heading: str, names: Iterable[str]) -> None:
+        self.add_names(heading, [name for name in names if self._record_disclosure(f"{heading} {name}")])
+
+    def _record_disclosure(self, key: str) -> bool:
+        changes = [one is None or one.record(key) for one in list(self.audiences.values())]
+        return any(changes) or not changes
 
     def check_report(self, function: str, report: EnvironmentReport, dependencies: Dependencies) -> None:
         """Warn if a worker has another version of Python, or has left out observations."""
@@ -137,7 +152,7 @@ class Notices:
 
     def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
         if "{path}" in self._remedies.get(kind, "") and not _is_temporary(names[0]):
-            self.suggested_paths[shell.quote(_choose_shared_path(names[0]))].add(kind)
+            self.suggested_paths[shell.quote(choose_shared_path(names[0]))].add(kind)
         self.add(f"{format_list(f'{function}() {_describe_action(kind)}', names)}\n{self._find_remedy(kind, names[0])}")
 
     def _find_remedy(self, kind: Kind, name: str) -> str:
@@ -146,7 +161,7 @@ class Notices:
             return remedy
         if any(is_environment(str(parent)) for parent in Path(name).absolute().parents if parent != Path.cwd()):
             return "That path is in an environment, but belongs to none of its packages.\nUse one outside of it."
-        remedy = remedy.format(path=shell.quote(_choose_shared_path(name)))
+        remedy = remedy.format(path=shell.quote(choose_shared_path(name)))
         if _is_temporary(name):
             remedy += "\nIf they come from tempfile, set TMPDIR to a directory that you share."
         return remedy
@@ -160,7 +175,7 @@ def _is_temporary(name: str) -> bool:
     return name.startswith((TEMPORARY, f"{tempfile.gettempdir()}/"))
 
 
-def _choose_shared_path(name: str) -> str:
+def choose_shared_path(name: str) -> str:
     """Return the value of ``--files`` that covers a file and others like it, but not a whole home directory."""
     if name.startswith(TEMPORARY):
         return "DIRECTORY"

@@ -161,6 +161,30 @@ def test_an_optional_package_that_workers_cannot_install_is_dropped(lab, tmp_pat
     assert "without the optional inhouse" in warnings
 
 
+def test_optional_packages_are_not_blamed_for_a_required_one(lab, tmp_path):
+    install(lab.index, tmp_path, "bystander")
+    private = Index(tmp_path / "private")
+    install(private, tmp_path, "unreachable", "try:\n  import bystander\nexcept ImportError:\n  pass")
+    write_files(tmp_path, {"job.py": f"import unreachable\ndef f(): return 1{MAIN}"})
+    done = lab.run_program(tmp_path / "job.py", PIP_EXTRA_INDEX_URL=private.directory.as_uri())
+    assert "a list of 2 packages" in done.stderr
+    assert "unreachable==1.0" in done.stderr
+    assert "optional" not in done.stderr.replace(str(tmp_path), "")
+
+
+def test_a_missing_command_brings_the_wheel_that_provides_it(lab, tmp_path):
+    script = {"greeter-1.0.dist-info/entry_points.txt": "[console_scripts]\ngreet = greeter:main"}
+    install(lab.index, tmp_path, "greeter", "def main(): print('hello', end='')", extra_files=script)
+    with (tmp_path / "site/greeter-1.0.dist-info/RECORD").open("a") as record:
+        record.write("../bin/greet,,\n")
+    write_files(tmp_path, {"bin/greet": ""})
+    (tmp_path / "bin/greet").chmod(0o755)
+    source = "import subprocess\ndef f(): return subprocess.check_output(['greet'], text=True)"
+    output, warnings = run(lab, tmp_path, source, PATH=f"{tmp_path}/bin:/usr/bin")
+    assert output == str(["hello"] * 3)
+    assert "worker lacks" not in warnings
+
+
 def test_the_code_may_have_an_older_attrs_than_the_child_needs(lab):
     lock = lock_package("oldattrs", lab.index.add("oldattrs", "1.0", extra_files={"attr/__init__.py": "AGE = 21"}))
     assert result(run_bundle(lab.connect(), lock=lock, source="import attr\ndef f(): return attr.AGE")) == 21

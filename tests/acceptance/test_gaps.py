@@ -55,7 +55,7 @@ def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
     for name, line, count in zip(("probed", "sorted"), ("{}", "{} name"), done.stdout.split(), strict=True):
         assert sorted((caller.directory / name).read_text().splitlines()) == sorted(map(line.format, range(int(count))))
     assert "SORT_KEY" in done.stderr
-    assert "probe()" not in done.stderr
+    assert "probe() runs on this machine" not in done.stderr
     assert "may be wrong" not in done.stderr
 
 

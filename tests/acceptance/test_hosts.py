@@ -43,7 +43,7 @@ def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(cal
 
     screen = "\n".join(terminal.lines)
     assert "both_lanes.sign() runs on this machine" in screen
-    assert re.search(r"[1-9][\d,]* calls ran here, and [1-9][\d,]* on 1 other machine", screen), screen
+    assert re.search(r"[1-9][\d,]* calls ran here, and [1-9][\d,]* on 'env ", screen), screen
 
 
 def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
@@ -99,7 +99,7 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     second = run(caller, "--resume", *arguments)
 
     assert first.stdout == "[0, 7, 14, 21]\n", first.stderr
-    assert "working in place on 1 core" in first.stderr
+    assert "joined in place with 1 core" in first.stderr
     assert "Sending" not in first.stderr
     assert second.stdout == "[0, 7, 14, 3]\n", second.stderr
     assert "Reused the results of 4 of 4 calls" in unchanged.stderr
@@ -156,7 +156,7 @@ def test_calls_move_here_once_the_private_root_has_reached_the_limit(caller):
         assert terminal.wait() == 0
 
     assert "last: {'here'}" in terminal.output
-    assert "on 1 other machine" in terminal.output
+    assert " on 'env " in terminal.output
 
 
 def test_calls_in_place_lack_no_package_and_a_replaced_submit_sees_them(caller):

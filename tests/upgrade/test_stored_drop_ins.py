@@ -89,7 +89,7 @@ def check_files(home):
 def test_run_in_place_resumes_from_its_private_root(tmp_path):
     messages = resume(unpack("0.5.0", tmp_path) / "in-place", None)
 
-    assert "working in place" in messages
+    assert "joined in place" in messages
     assert "Reused the results of 2 of 5 calls." in messages
 
 

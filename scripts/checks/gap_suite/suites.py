@@ -81,7 +81,7 @@ SUITES = {
 _NEED_ADVICE = ("missed_input", "missed_index")
 _ADVICE = re.compile(r"--(read|files)\s+(\S*/)?data(?![\w/])")
 #: These lines name a function, but no gap.
-_ROUTINE = re.compile(r"^(Sending|Repeating calls of) .*", re.MULTILINE)
+_ROUTINE = re.compile(r"^(Sending|Repeating calls of) .*|^Results of (?s:.*?)between\smachines", re.MULTILINE)
 _FAILED_SETUP = re.compile(r"could\s+not\s+set\s+it\s+up")
 
 

@@ -47,7 +47,7 @@ try:
         if pool.submit(pow, 2, 10).result() != 1024:
             sys.exit("The test call has returned a wrong result.")
         (hub,) = HUBS.values()
-        print(json.dumps(hub.describe_worker()))
+        print(json.dumps(max((host.cores, host.mode) for host in hub.list_hosts())))
 except SwarmError as error:
     sys.exit(str(error))
 except KeyboardInterrupt:

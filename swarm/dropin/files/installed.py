@@ -46,7 +46,7 @@ _METADATA_NAMES: Final = ("METADATA", "PKG-INFO", "requires.txt")
 #: A later pool waits for the upload of an earlier one, instead of repeating it.
 _UPLOADING: Final = threading.Lock()
 
-_Notify = Callable[[str], object]
+_Notify = Callable[..., object]
 
 
 class _Packed(msgspec.Struct):
@@ -137,7 +137,7 @@ def _upload_packages(installed: Installed, client: Client, job: JobId, notify: _
         heading = f"Sending {format_bytes(measure_packages(new))} of installed files to the workers, from:"
     else:
         heading = "Workers get these installed files, which the root already has:"
-    notify("\n  ".join([heading, *installed.describe()]))
+    notify("\n  ".join([heading, *installed.describe()]), key=f"installed {list(files.values())}")
     for notice in list_notices(installed):
         notify(notice)
     for package in new:

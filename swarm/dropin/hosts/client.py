@@ -8,6 +8,7 @@ from __future__ import annotations
 import _socket  # importing socket takes a fifth of the command's time
 import atexit
 import contextlib
+import enum
 import json
 import os
 import sys
@@ -26,6 +27,7 @@ PROMPT_FILE: Final = "prompt"
 LISTENER: Final = 3
 #: The shell that starts a hub may drop variables with unusual names, such as bash's functions, so they are renamed.
 ESCAPED_PREFIX: Final = "SWARM_ESCAPED_"
+_STARTING_WAIT_S: Final = 0.3
 _BACKLOG: Final = 128
 _MAX_COMMAND_CHARS: Final = 10_000
 _MAIN: Final = "from swarm.dropin.hosts.start import run_hub; run_hub()"
@@ -74,6 +76,38 @@ class Survey(NamedTuple):
     may_run_in_place: bool
     has_added: bool
     are_all_added: bool
+
+
+class State(enum.StrEnum):
+    CONNECTING = "connecting"
+    QUEUED = "queued"
+    INSTALLING = "installing"
+    JOINED = "joined"
+    #: Its worker has had to fetch the program's packages or files. Only the verdict shows this.
+    PREPARING = "preparing"
+    LOST = "lost"
+    RELEASED = "released"
+    FAILED = "failed"
+
+
+class HostReport(NamedTuple):
+    """What a hub knows about one worker of a place.
+
+    Attributes:
+        mode: How its calls run, in words.
+        workers: Its address, and those of the workers that it has replaced.
+        error: The reason why it is lost or has failed. ``hint`` is the remedy.
+    """
+
+    place: str
+    state: str = State.CONNECTING
+    cores: int = 0
+    mode: str = ""
+    workers: Sequence[str] = ()
+    is_added: bool = False
+    is_in_place: bool = False
+    error: str = ""
+    hint: str = ""
 
 
 class Hub:
@@ -148,10 +182,6 @@ class Hub:
         """Let the hosts download some wheels, each given by its package's name, its URL and its SHA-256."""
         self._request("allow_wheels", wheels=wheels)
 
-    def describe_worker(self) -> list[int | str]:
-        """Return the cores and the mode of the largest worker that has joined."""
-        return list(self._request("describe_worker"))
-
     def offer_files(self, offer: dict[str, Sequence[str]], secrets: dict[str, str]) -> None:
         """See ``swarm.dropin.hosts.file_server.FileServer``."""
         self._request("offer_files", offer=offer, secrets=secrets)
@@ -163,6 +193,14 @@ class Hub:
     def was_interrupted(self, task: str) -> bool:
         """Return whether a task has lost a host on which it ran in place."""
         return bool(self._request("was_interrupted", task=task))
+
+    def list_hosts(self) -> list[HostReport]:
+        """Return the reports of the workers, or none if the hub is too slow to start."""
+        try:
+            reports = self._request("list_hosts", None if self.has_answered else _STARTING_WAIT_S)
+        except ConfigurationError:
+            return []
+        return [HostReport(*report) for report in reports]
 
     def describe_losses(self) -> str:
         """Return the summary's lines about the calls that have lost their hosts, if there are any."""
@@ -185,12 +223,12 @@ class Hub:
                 os.kill(int(file.read()), signal.SIGTERM)
                 fcntl.flock(file, fcntl.LOCK_SH)
 
-    def _request(self, name: str, **arguments: object) -> Any:
+    def _request(self, name: str, timeout_s: float | None = None, /, **arguments: object) -> Any:
         import socket
 
         try:
             with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as file:
-                connection.settimeout(None)  # the program may have set a default
+                connection.settimeout(timeout_s)  # the program may have set a default
                 connection.connect(f"{self.directory}/{SOCKET_FILE}")
                 connection.sendall(json.dumps([name, arguments]).encode() + b"\n")
                 answer = json.loads(file.readline())

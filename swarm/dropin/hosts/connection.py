@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import enum
 import json
 import os
 import time
@@ -14,6 +13,7 @@ from typing import Final, Protocol
 import attrs
 
 from swarm.content.signed_pickles import KEY_VARIABLE
+from swarm.dropin.hosts.client import HostReport, State
 from swarm.dropin.hosts.commands import Command, classify_failure
 from swarm.dropin.hosts.effects import Effects
 from swarm.dropin.hosts.lifecycle import IDLE_S, MAX_ATTEMPTS, Failure, Lifecycle, Phase, Slot
@@ -26,12 +26,14 @@ from swarm.dropin.hosts.shell import HostError, Prompts, Shell
 from swarm.dropin.hosts.trust import AddedHost
 from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import number_of
+from swarm.pool.disclosures import Disclosures
 from swarm.privacy.variables import list_inheritable, list_portable
 
 __all__: list[str] = []
 
-#: A place that starts within this time is not reported as connecting or queued.
-_QUIET_S: Final = 2.0
+#: A place that starts within this time is not reported as queued, or as connecting.
+_QUIET_QUEUE_S: Final = 2.0
+_QUIET_LOGIN_S: Final = 10.0
 _CHECK_INTERVAL_S: Final = 0.1
 _HINTS: Final = {
     Failure.NEEDS_TERMINAL: "Run it in the foreground, or make sure that ssh logs in without a question: accept the "
@@ -44,8 +46,7 @@ _IN_PLACE_NOTICE: Final = (
     "nothing is copied."
 )
 _NO_SANDBOX_NOTICE: Final = (
-    "{name} runs calls as you, without a sandbox, because {problem}. They can reach the paths of --read and --files "
-    "only by relative names."
+    "{name} runs calls as you, without a sandbox, because {problem}. They can reach your files only by relative names."
 )
 
 
@@ -70,6 +71,12 @@ class Root(Protocol):
     def count_processes(self, label: str) -> int:
         """Return the number of a worker's processes, or 0 if it has not joined."""
 
+    def get_address(self, label: str) -> str:
+        """Return the address of a worker that has joined."""
+
+    def is_preparing(self, label: str) -> bool:
+        """Return whether a worker is installing or downloading something for a job."""
+
     async def count_tasks(self) -> dict[str, tuple[int, int]]:
         """Return the numbers of each worker's running and finished tasks, by its labels."""
 
@@ -81,16 +88,6 @@ class Root(Protocol):
 
     async def remove_worker(self, label: str) -> int:
         """Take back a lost worker's tasks without counting an attempt, and return how many it has finished."""
-
-
-class State(enum.StrEnum):
-    CONNECTING = "connecting"
-    QUEUED = "queued"
-    INSTALLING = "installing"
-    WORKING = "working"
-    LOST = "lost"
-    RELEASED = "released"
-    FAILED = "failed"
 
 
 @attrs.define(kw_only=True)
@@ -120,11 +117,12 @@ class Connection:
     Attributes:
         added: The record of its host, if the user has added that.
         is_in_place: Whether its host shares the program's files. It is None until that is known.
-        label: The label of its latest worker. ``cores`` and ``mode`` describe that too.
+        label: The label of its latest worker.
+        report: What the program's verdict needs.
     """
 
     def __init__(
-        self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None, upload: Upload
+        self, place: Place, command: Command, title: str, services: Services, added: AddedHost | None, *, upload: Upload
     ) -> None:
         self.upload: Final = upload
         self.place: Final = place
@@ -133,14 +131,13 @@ class Connection:
             destination=command.destination, is_batch_job=command.is_batch_job, is_step=command.is_step
         )
         self.label = ""
-        self.cores = 0
-        self.mode = ""
         self._command: Final = command
         self.is_in_place: bool | None = None
         self._title: Final = title
         self._services: Final = services
         self._host = ""
         self._last_message = ""
+        self.report = HostReport(place.text, is_added=added is not None)
         self._deadline: asyncio.Timeout | None = None
 
     @property
@@ -182,6 +179,11 @@ class Connection:
         if has_lost_calls:
             self._services.messages.add_loss(self._host, effects.list_unfinished_files())
 
+    def note_tasks(self, running: int, finished: int, *, now: float) -> None:
+        self.slot.note_tasks(running, finished, now=now)
+        if self._services.root.is_preparing(self.label):
+            self.report = self.report._replace(state=State.PREPARING)
+
     def release(self) -> None:
         if self._deadline is not None:
             self._deadline.reschedule(0)
@@ -222,7 +224,8 @@ class Connection:
             elif self.slot.starts_without_calls and not self.slot.failures and not self._services.prompts.is_open():
                 self._report(State.CONNECTING)
 
-        timer = asyncio.get_running_loop().call_later(_QUIET_S, report)
+        quiet_s = _QUIET_QUEUE_S if self.place.is_queued else _QUIET_LOGIN_S
+        timer = asyncio.get_running_loop().call_later(quiet_s, report)
         try:
             await shell.wait_for_start(self.slot.note_login)
         finally:
@@ -230,6 +233,7 @@ class Connection:
         self.slot.note_login()
         self._host = shell.host
         shell.errors.clear()  # they are banners
+        self.report = self.report._replace(state=State.INSTALLING, error="")
 
     async def _prepare(self, shell: Shell) -> Plan:
         setup = Setup(shell, self._services.supplies, self.upload, lambda what: self._report(State.INSTALLING, what))
@@ -239,6 +243,7 @@ class Connection:
             plan = await (setup.prepare_in_place() if self.is_in_place else setup.prepare_sandbox())
         finally:
             keeping_alive.cancel()
+        self.report = self.report._replace(state=State.CONNECTING)
         await shell.hand_over(plan.command)
         return plan
 
@@ -293,17 +298,33 @@ class Connection:
         while not (processes := self._services.root.count_processes(label)):  # noqa: ASYNC110 -- it has no event
             await asyncio.sleep(_CHECK_INTERVAL_S)
         shell.errors.clear()  # the worker's banner would pass for the reason of its end
-        self.cores = processes
-        self.mode = plan.mode
         self.slot.note_joined(now=time.monotonic())
+        self.report = self.report._replace(
+            state=State.JOINED,
+            cores=processes,
+            mode=plan.mode,
+            workers=(*self.report.workers, self._services.root.get_address(label)),
+            is_in_place=plan.python is not None,
+        )
+        self._announce(plan, processes)
+
+    def _announce(self, plan: Plan, processes: int) -> None:
+        """Say that the worker has joined, unless it has done so at once, and just as in the previous run."""
         mode = " in place" if plan.python is not None else ""
-        self._report(State.WORKING, suffix=f"{mode} on {number_of(processes, 'core')}")
+        suffix = f"{mode} with {number_of(processes, 'core')}"
+        has_changed = Disclosures(os.getcwd(), self._title).record(suffix + plan.sandbox_problem)
+        if has_changed or self._last_message:
+            self._report(State.JOINED, suffix=suffix)
+        if not has_changed:
+            return
         if plan.python is not None:
             self._services.messages.say_once(_IN_PLACE_NOTICE)
         elif plan.sandbox is None:
             self._services.messages.say_once(_NO_SANDBOX_NOTICE.format(name=self._host, problem=plan.sandbox_problem))
 
     def _report(self, state: State, detail: str = "", hint: str | None = None, *, suffix: str = "") -> None:
+        error = detail.replace("\n", "\n\t") if state in (State.LOST, State.FAILED) else ""
+        self.report = self.report._replace(state=state, error=error, hint=hint or "")
         separator = " " if state is State.INSTALLING else ": "
         message = f"{self.name}: {state}{suffix}{separator if detail else ''}{detail}"
         if message != self._last_message:  # each of a program's many pools may try a failed place

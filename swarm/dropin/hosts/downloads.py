@@ -32,6 +32,9 @@ _TIMEOUT_S: Final = 60.0
 #: The pauses between attempts. They start again whenever an attempt has made progress.
 _PAUSES_S: Final = (0.1, 0.5, 2.0, 5.0)
 _BUSY_STATUSES: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+#: A server that has just used up those attempts gets one for each further file, or a long lock would take minutes.
+_DOWN_S: Final = 60.0
+_down_until: Final[dict[str, float]] = {}
 
 
 class DownloadUnavailable(HostError):
@@ -93,7 +96,8 @@ def download(url: str, sha256: str, path: Path) -> None:
 
 
 def _download_with_retries(open_url: Opener, url: str, sha256: str, path: Path) -> None:
-    pauses_s = list(_PAUSES_S)
+    server = urlsplit(url).netloc
+    pauses_s = [] if time.monotonic() < _down_until.get(server, 0.0) else list(_PAUSES_S)
     most_bytes = 0
     while not path.exists():
         try:
@@ -108,6 +112,7 @@ def _download_with_retries(open_url: Opener, url: str, sha256: str, path: Path) 
                 most_bytes = size_bytes
                 pauses_s = list(_PAUSES_S)
             if not pauses_s:
+                _down_until[server] = time.monotonic() + _DOWN_S
                 raise DownloadUnavailable(message) from None
             time.sleep(pauses_s.pop(0))
 

@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from swarm.dropin.hosts.client import LISTENER, Survey
+from swarm.dropin.hosts.client import LISTENER, State, Survey
 from swarm.dropin.hosts.commands import build_commands
-from swarm.dropin.hosts.connection import Connection, Root, Services, State
+from swarm.dropin.hosts.connection import Connection, Root, Services
 from swarm.dropin.hosts.downloads import DownloadUnavailable, ensure_wheel, name_file
 from swarm.dropin.hosts.lifecycle import Failure, Lifecycle, Phase, Slot
 from swarm.dropin.hosts.messages import Messages
@@ -24,6 +24,7 @@ from swarm.dropin.hosts.start import Program
 from swarm.dropin.hosts.trust import find_added_host
 from swarm.dropin.hosts.uplink import Upload
 from swarm.errors import SwarmError
+from swarm.pool.disclosures import Disclosures
 
 if TYPE_CHECKING:
     from swarm.dropin.hosts.file_server import FileServer
@@ -60,11 +61,12 @@ class Hub:
             for number, command in enumerate(commands, 1):
                 title = place.text if len(commands) == 1 else f"{place.text} #{number}"
                 upload = Upload([one.upload for one in self._connections.values()])
-                connection = Connection(place, command, title, self._services, added, upload)
+                connection = Connection(place, command, title, self._services, added, upload=upload)
                 self._connections[connection.slot] = connection
         #: It exists once a pool has offered its files.
         self.files: FileServer | None = None
         self._lifecycle: Final = Lifecycle(list(self._connections))
+        self._disclosures: Final = Disclosures(program.command, program.places)
         self._downloads: Final = asyncio.Semaphore(_MAX_DOWNLOADS)
         #: The package and the URL of each allowed wheel, by its hash.
         self._wheels: Final[dict[str, tuple[str, str]]] = {}
@@ -110,7 +112,7 @@ class Hub:
         tasks = await self._services.root.count_tasks()
         for slot, connection in self._connections.items():
             if slot.phase is Phase.WORKING and connection.label in tasks:
-                slot.note_tasks(*tasks[connection.label], now=now)
+                connection.note_tasks(*tasks[connection.label], now=now)
         for slot in self._lifecycle.release_idle(now=now):
             self._connections[slot].release()
         for slot in self._lifecycle.start_due(now=now, is_prompting=self._services.prompts.is_open()):
@@ -120,6 +122,7 @@ class Hub:
         try:
             await connection.run(self._lifecycle)
         except Exception as exc:  # noqa: BLE001 -- supervision boundary: the other places continue
+            connection.report = connection.report._replace(state=State.FAILED, error=repr(exc))
             self.messages.say(f"{connection.name}: {State.FAILED}: {exc!r}")
             self._lifecycle.note_end(connection.slot, Failure.INTERNAL, has_reached_host=False, now=time.monotonic())
 
@@ -141,12 +144,12 @@ class Hub:
             return await self._services.root.log_in(arguments["journal"])
         if name == "check":
             return self._check()
-        if name == "describe_worker":
-            return max((one.cores, one.mode) for one in self._connections.values())
         if name == "is_added":
             return arguments["worker"] in self._services.root.added_workers
         if name == "was_interrupted":
             return arguments["task"] in self._services.interrupted
+        if name == "list_hosts":
+            return [connection.report for connection in self._connections.values()]
         if name == "describe_losses":
             return self.messages.summarize_losses()
         if name == "note_demand":
@@ -165,8 +168,12 @@ class Hub:
 
         if self.files is None:
             loop = asyncio.get_running_loop()
-            self.files = FileServer(lambda text: loop.call_soon_threadsafe(self.messages.say_once, text))
+            self.files = FileServer(lambda text: loop.call_soon_threadsafe(self._disclose, text))
         return self.files
+
+    def _disclose(self, message: str) -> None:
+        if self._disclosures.record(message):
+            self.messages.say_once(message)
 
     def _check(self) -> Survey:
         remaining = [one for one in self._connections.values() if not one.slot.has_failed]

@@ -110,6 +110,7 @@ class OwnHosts(OtherMachines):
             if not self._count(self._run, [label]).workers:
                 return False
             NOTICES.add("Calls need files, so only added hosts get them. To add the others, use: swarm hosts add PLACE")
+            POOLS.needs_added_hosts = True
             bundle.labels = (label,)
             bundle.renew()
             self._labels = tuple(dict.fromkeys((*self._labels, label)))
@@ -135,6 +136,7 @@ class OwnHosts(OtherMachines):
         self._wait_for_workers(self._run)  # they may have been released
         if not self._count(self._run, [IN_PLACE_LABEL]).workers:
             return False
+        POOLS.needs_hosts_in_place = True
         NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n\t{reason}")
         self._use_only_in_place()
         return True

@@ -53,6 +53,7 @@ from swarm.functions.imports import resolve_import
 from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers
 from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
+from swarm.pool.disclosures import Disclosures
 from swarm.pool.routes import format_worker_command
 from swarm.pool.sent_code import CHECK_INTERVAL_S
 from swarm.pool.starter import Ending, Starter
@@ -121,6 +122,8 @@ class OtherMachines(SharedSwarm):
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         options = pool.options
         super().__init__(pool.processes, options.client, environment)
+        disclosures = Disclosures(os.getcwd(), sys.argv[:1], options.places) if options.places else None
+        NOTICES.audiences.setdefault(options.places, disclosures)
         count = pool.processes.max_workers
         self.is_sharing = pool.placement is Placement.BOTH
         self._router: Final = pool.router
@@ -214,12 +217,12 @@ class OtherMachines(SharedSwarm):
 
     def announce(self, layer: Layer, _state: State) -> None:
         """Say what a layer has, before it is sent."""
-        NOTICES.add_names("Sending these environment variables", sorted(self.variables.sent))
+        NOTICES.disclose_names("Sending these environment variables", sorted(self.variables.sent))
         if withheld := sorted(self.variables.withheld):
-            NOTICES.add_names("These environment variables may be secret, and stay here", withheld)
-            NOTICES.add(VARIABLE_HINT)
+            NOTICES.disclose_names("These environment variables may be secret, and stay here", withheld)
+            NOTICES.disclose(VARIABLE_HINT)
         NOTICES.add_names("These environment variables are not set", sorted({*self._named_variables} - {*os.environ}))
-        NOTICES.add_names("Sending these globals", layer.sent)
+        NOTICES.disclose_names("Sending these globals", layer.sent)
         NOTICES.add_names(
             "These globals cannot be pickled, so workers have them as after an import, without later changes",
             layer.imported,
@@ -419,7 +422,7 @@ class OtherMachines(SharedSwarm):
                 f"no worker can run this machine's compiled files ({_name_compiled(project)})",
                 hint=f"that needs Linux on {machine.processor}, a sandbox, and task-swarm 0.5.0 or later",
             )
-        return send_installed(project, run.client, run.job, NOTICES.add)
+        return send_installed(project, run.client, run.job, NOTICES.disclose)
 
     def list_sent_code(self) -> Iterable[Path]:
         """Return the bundle's files, any of which a call could import. The main module may be in a package."""

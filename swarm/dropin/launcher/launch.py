@@ -61,6 +61,7 @@ def launch_program(
         _note_misplaced_option(arguments)
     launch: dict[str, Any] = {"options": options}
     launch["started_at"] = started_at
+    launch |= _describe_command_line(arguments, command)
     launch["is_local"] = is_local
     launch["ignores_variables"] = has_flag(program.flags, "EI")  # as the commands of pipx do
     launch["installation"] = get_own_installation()
@@ -84,6 +85,16 @@ def launch_program(
             launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)
     os.execve(program.python, command, variables)  # noqa: S606 -- the user's own command
+
+
+def _describe_command_line(arguments: Sequence[str], command: Sequence[str]) -> dict[str, object]:
+    """Return what the program needs to repeat the user's command. A variable has no room for all of its arguments."""
+    first = len(command) - len(arguments)
+    return {
+        "words": sys.argv[2 : len(sys.argv) - len(arguments)],
+        "first_argument": first,
+        "renamed": {new: old for new, old in zip(command[first:], arguments, strict=True) if new != old},
+    }
 
 
 def _find_program(arguments: Sequence[str]) -> _Program:

@@ -19,26 +19,30 @@ from types import ModuleType
 from typing import Any, Final, cast
 
 from swarm.dropin.counts import OWN_WORK, POOLS, WORK
+from swarm.dropin.demand import DEMAND
 from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.hosts.client import HUBS, Hub, Installation
+from swarm.dropin.hosts.client import HUBS, HostReport, Hub, Installation
 from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
 from swarm.dropin.launcher.unreached import STARTS, watch_kernels, watch_processes, watch_starts
+from swarm.dropin.launcher.verdict import Verdict
 from swarm.dropin.loading import Reference, load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
 from swarm.errors import ConfigurationError
-from swarm.formatting.terminal import wrap_notice
+from swarm.formatting.terminal import escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
 
 __all__: list[str] = []
 
 _STDERR: Final = 2
+#: A program that ends sooner would have to wait for its hub to start.
+_HUB_START_S: Final = 2.0
 _NO_POOL: Final = "Nothing ran on workers, because the program used no pool of processes."
 #: The proxy for the broker, once something has needed that.
 _brokers: Final[list[Any]] = []
@@ -78,7 +82,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _follow_restarts(launch, variables)
     _detach_logger(POOL_LOG)
     has_file = sys.argv[0] not in ("-c", "-", "")
-    atexit.register(close_in_process, os.getpid(), lambda: _finish(launch["started_at"], has_file=has_file))
+    atexit.register(close_in_process, os.getpid(), lambda: _finish(launch, has_file=has_file))
 
 
 def shorten_setup_errors(launch: Mapping[str, Any]) -> None:
@@ -91,8 +95,8 @@ def _open_broker(address: str) -> Any:
     return _brokers[0]
 
 
-def _finish(started_at: float, *, has_file: bool) -> None:
-    elapsed_s = time.monotonic() - started_at
+def _finish(launch: Mapping[str, Any], *, has_file: bool) -> None:
+    elapsed_s = time.monotonic() - launch["started_at"]
     has_broker = bool(_brokers) and _brokers[0].has_answered  # the program must not wait for it to start
     totals = _brokers[0].finish() if has_broker else JobTotals()
     # The main module gets its own loader once Python has found the script or the module.
@@ -102,12 +106,24 @@ def _finish(started_at: float, *, has_file: bool) -> None:
     summary = None
     if not (POOLS.count or has_broker):
         summary = None if STARTS.is_explained else _NO_POOL
-    elif os.isatty(_STDERR) and os.environ.get("TERM") != "dumb":
-        summary = describe_run(OWN_WORK, WORK, totals, POOLS, elapsed_s, is_resumed=DEFAULTS["resume"])
+    elif HUBS or (os.isatty(_STDERR) and os.environ.get("TERM") != "dumb"):
+        verdict = _build_verdict(launch, elapsed_s)
+        summary = describe_run(OWN_WORK, WORK, totals, POOLS, elapsed_s, is_resumed=DEFAULTS["resume"], verdict=verdict)
         summary = "\n".join(filter(None, [summary, *(hub.describe_losses() for hub in HUBS.values())])) or None
     if summary is not None:
         with contextlib.suppress(OSError):
-            os.write(_STDERR, f"{wrap_notice(summary)}\n".encode())
+            os.write(_STDERR, f"{wrap_notice(escape_text(summary))}\n".encode(errors="replace"))
+
+
+def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> Verdict | None:
+    if not HUBS:
+        return None
+    hosts = []
+    for (places, _), hub in HUBS.items():
+        reports = hub.list_hosts() if hub.has_answered or elapsed_s > _HUB_START_S else []
+        hosts += reports or [HostReport(place.text) for place in places]
+    arguments = [launch["renamed"].get(word, word) for word in sys.orig_argv[launch["first_argument"] :]]
+    return Verdict(hosts=hosts, pools=POOLS, demand=DEMAND, options=launch["words"], arguments=arguments)
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from swarm.dropin.counts import Pools, Work
+from swarm.dropin.launcher.verdict import Verdict
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 
@@ -46,28 +47,53 @@ class JobTotals(NamedTuple):
 
 
 def describe_run(
-    own: Work, jobs: Mapping[str, Work], totals: JobTotals, pools: Pools, elapsed_s: float, *, is_resumed: bool = False
+    own: Work,
+    jobs: Mapping[str, Work],
+    totals: JobTotals,
+    pools: Pools,
+    elapsed_s: float,
+    *,
+    is_resumed: bool = False,
+    verdict: Verdict | None = None,
 ) -> str | None:
     """Return the summary, if any call has run. ``jobs`` lacks those of ``swarm.Pool`` and of the program's forks."""
-    machines = "this machine" if totals.is_local else number_of(totals.machines, "machine")
     sent = _add_up(jobs.values())
     if not (totals.jobs <= jobs.keys() or own.calls):
-        return f"{number_of(totals.tasks, 'task', grouped=True)} completed on {machines}."
+        return f"{number_of(totals.tasks, 'task', grouped=True)} completed on {_name_machines(totals)}."
     if not (own.calls or sent.calls):
         return None
     times = f"{format_run_time(own.took_s + sent.took_s)} in total; the program took {format_run_time(elapsed_s)}."
-    if own.calls and sent.calls and not totals.is_local:
-        others = number_of(totals.machines, "other machine")
-        summary = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}.\nThey took {times}"
-        summary += _name_unchecked(pools)
+    if verdict is not None and verdict.count_calls():
+        summary = f"{verdict.describe_work(own.calls)}\nThey took {times}{_name_unchecked(pools)}"
     else:
-        summary = f"{_count(own.calls + sent.calls)} on {machines if sent.calls else 'this machine'} took {times}"
-    for subject, cause in list(pools.staying.items())[:_MAX_CAUSES]:
-        summary += f"\n{subject} stayed here, because {cause}."
+        summary = _describe_lanes(own, sent, totals, pools, times)
+    summary = "\n".join([summary, *_list_causes(pools, verdict)])
     # A resumed run makes only the calls that remain, and python would not use this machine any better.
     if is_resumed or totals.is_local or not sent.calls:
         return summary
     return "\n".join(filter(None, (summary, _advise(sent, totals, pools, elapsed_s))))
+
+
+def _describe_lanes(own: Work, sent: Work, totals: JobTotals, pools: Pools, times: str) -> str:
+    if own.calls and sent.calls and not totals.is_local:
+        others = number_of(totals.machines, "other machine")
+        counts = f"{_count(own.calls)} ran here, and {sent.calls:,} on {others}."
+        return f"{counts}\nThey took {times}{_name_unchecked(pools)}"
+    machines = _name_machines(totals) if sent.calls else "this machine"
+    return f"{_count(own.calls + sent.calls)} on {machines} took {times}"
+
+
+def _name_machines(totals: JobTotals) -> str:
+    return "this machine" if totals.is_local else number_of(totals.machines, "machine")
+
+
+def _list_causes(pools: Pools, verdict: Verdict | None) -> list[str]:
+    causes = [f"{subject} stayed here, because {cause}." for subject, cause in pools.staying.items()][:_MAX_CAUSES]
+    if verdict is None:
+        return causes
+    if not verdict.count_calls():
+        return verdict.describe_idle()  # it has the cause
+    return causes + verdict.describe_idle()
 
 
 def _name_unchecked(pools: Pools) -> str:

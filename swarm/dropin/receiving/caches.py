@@ -69,7 +69,9 @@ def find_cache(report: EnvironmentReport | None) -> Cache | None:
 def blame_cache(report: EnvironmentReport | None, gap: Obstacle) -> Obstacle:
     """Return a gap with a library's cache as its reason, if the worker has missed something that is in one here."""
     cache = find_cache(report)
-    return gap if cache is None else gap._replace(cause=cache.obstacle.cause, remedy=cache.obstacle.remedy)
+    if cache is None:
+        return gap
+    return gap._replace(cause=cache.obstacle.cause, remedy=cache.obstacle.remedy, options=(), needs_trust=True)
 
 
 def _list_candidates(name: str, *, is_hidden: bool) -> Iterator[tuple[str, Cache]]:

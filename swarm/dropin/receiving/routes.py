@@ -184,7 +184,7 @@ class Outcomes:
             self._check(gaps, index, outcome, author.call)
         if not author.is_reused:
             self._check_inputs(index, gaps)
-        POOLS.applied[self._route.name] += 1
+        self._count_call(author)
         failure = None
         if self._files is not None:
             try:
@@ -204,6 +204,11 @@ class Outcomes:
         if not is_success and gaps is None and (cache := find_cache(read_environment(self.result))):
             NOTICES.add(cache.explain_failure(self._route.name))
         return is_success, value
+
+    def _count_call(self, author: Author) -> None:
+        POOLS.applied[self._route.name] += 1
+        if not author.is_reused:
+            POOLS.by_worker[self.result.worker if self.result.manifest is None else self.result.manifest.worker] += 1
 
     @property
     def environment(self) -> EnvironmentReport:

@@ -136,9 +136,9 @@ class FileUploader:
             if not decision.is_sent and path not in code:
                 WITHHELD_PATHS[zlib.crc32(bytes(path))] = str(path)
         for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
-            NOTICES.add(message)
+            NOTICES.disclose(message)
         if any(one.reason in (CREDENTIALS, KEY) and not one.is_sent for path, one in new.items() if path.is_file()):
-            NOTICES.add("To send such a file, name it by itself, as in: --read FILE")
+            NOTICES.disclose("To send such a file, name it by itself, as in: --read FILE")
 
 
 def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
@@ -148,7 +148,7 @@ def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
 def _announce_total(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Collection[str]) -> None:
     sizes = [stamp.size_bytes for path, stamp in stamps.items() if stamp is not DIRECTORY and path not in withheld]
     files = number_of(len(sizes), "file", grouped=True)
-    NOTICES.add(
+    NOTICES.disclose(
         f"Sharing {files} ({format_bytes(sum(sizes))}): {', '.join(sorted(map(_name_root, roots)))}",
         key=f"files {roots}",
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -66,6 +67,10 @@ class Caller:
         shutil.rmtree(self.directory / "out", ignore_errors=True)
         return files
 
+    def forget_notices(self) -> None:
+        """Make the next run announce its hosts, as a first run does."""
+        shutil.rmtree(f"{self.variables['XDG_STATE_HOME']}/task-swarm/notices", ignore_errors=True)
+
     def start(self, *arguments: str) -> contextlib.AbstractContextManager[Terminal]:
         """Run ``swarm python``."""
         return self.open_terminal(*command("swarm"), "python", *arguments)
@@ -87,6 +92,13 @@ class Caller:
             assert terminal.process.wait(within_s) == 0
             terminal.wait()
             return terminal.lines
+
+
+def count_calls(lines: list[str]) -> dict[str, int]:
+    """Return the calls of each host that a run's summary names."""
+    summary = re.search(r"\d+ calls? ran (here|on).*?\.", " ".join(" ".join(lines).replace(",", "").split()))
+    shares = re.findall(r"(\d+)(?: calls? ran)? on (\w+)", summary[0]) if summary else []
+    return {host: int(calls) for calls, host in shares}
 
 
 def list_leftovers(lab: Lab) -> list[str]:

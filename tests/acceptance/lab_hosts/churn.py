@@ -33,7 +33,7 @@ def check_churn(lab: Lab, directory: Path) -> dict[str, float]:
     samples = []
     places = ("--on", "h1,h2", "--on", "2*ssh login srun -c1")
     with caller.start(*places, "--no-local", "--files", "out", "rounds.py", "4", str(rounds)) as terminal:
-        until(lambda: terminal.output.count(": working") == 4, "all workers", within_s=INSTALLATION_S)
+        until(lambda: terminal.output.count(": joined") == 4, "all workers", within_s=INSTALLATION_S)
         for minute in range(MINUTES):
             _disturb(hosts[minute % 4], is_killed=(minute + minute // 4) % 2 == 0)
             assert terminal.process.poll() is None

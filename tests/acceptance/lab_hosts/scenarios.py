@@ -17,6 +17,7 @@ from tests.acceptance.lab_hosts.caller import (
     FILES,
     INSTALLATION_S,
     Caller,
+    count_calls,
     list_shared,
     open_caller,
     wait_until_clean,
@@ -36,11 +37,15 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     assert expected in lines, lines
     assert caller.take_files() == files
     assert sum("installing Python" in line for line in lines) == 1, lines
-    assert any(line.startswith("30 calls on 2 machines") for line in lines), lines
+    assert count_calls(lines).keys() == {"h1", "h2"}, lines
+    assert sum(count_calls(lines).values()) == 30, lines
     assert not any("without a sandbox" in line for line in lines), lines
 
     lines = caller.run(*on, "parse.py", within_s=INSTALLATION_S)
     assert "[0, 1, 2, 3]" in lines, lines
+    assert not any("bafk" in line for line in lines), lines
+    lines = caller.run(*on, *FILES, "convert.py", "1")
+    assert len([line for line in lines if line and line != expected]) <= 4, lines
     wait_until_clean(lab)
 
     first_bytes = lab.sent_bytes()
@@ -89,7 +94,7 @@ def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
     assert (done.returncode, done.stdout) == (0, expected), done.stderr
     assert len(files) == 12
     assert caller.take_files() == files
-    assert "working in place on 2 cores" in done.stderr, done.stderr
+    assert "joined in place with 2 cores" in done.stderr, done.stderr
     assert re.search(r"^hosts:( node\d)+$", done.stderr, re.MULTILINE), done.stderr
     assert not list(cluster.login.path("/home/user").glob(".cache/task-swarm/hosts/*"))  # nothing was copied
     wait_until_clean(lab)
@@ -105,7 +110,7 @@ def check_expiry(lab: Lab, directory: Path) -> dict[str, float]:
     places = ("--on", "2*ssh login srun -c2", "--on", "ssh login srun -c1 --begin=now+1hour")
     with caller.start(*places, "--no-local", "convert.py", "3") as terminal:
         for number in range(3):
-            until(lambda: terminal.output.count("working in place") >= 2 + number, "a new worker")  # noqa: B023
+            until(lambda: terminal.output.count("joined in place") >= 2 + number, "a new worker")  # noqa: B023
             time.sleep(2)
             cluster.cancel(max(job for job, state in cluster.list_jobs() if state == "RUNNING"))
         assert terminal.wait() == 0
@@ -134,7 +139,7 @@ def check_peers(lab: Lab, directory: Path) -> dict[str, float]:
     before_bytes = lab.sent_bytes()
     lines = caller.run(*on, "--read", "large.bin", "large.py", within_s=INSTALLATION_S)
     copies = (lab.sent_bytes() - before_bytes) / 500e6
-    assert any(line.startswith("40 calls on 4 machines") for line in lines), lines
+    assert list(count_calls(lines)) == names, lines
     assert caller.run_plain("large.py")[0] in lines
     assert copies <= 1.5, copies
     return {"copies sent": copies}
@@ -161,8 +166,9 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
         text = "\n".join(terminal.lines)
     assert expected in text, text
     assert caller.take_files() == files
-    for part in ("pw1: working", "pw2: working", "chatty: working", "strict runs calls as you", "on 4 other machines"):
+    for part in ("pw1: joined", "pw2: joined", "chatty: joined", "strict runs calls as you", "unknown ran no calls"):
         assert part in text, text
+    assert list(count_calls([text])) == ["pw1", "pw2", "chatty", "strict"], text
     assert re.search(r"full: failed: cannot write to .* No\s+space\s+left", text), text
     assert re.search(r"unknown: failed: .*Name or service\s+not\s+known", text), text
     assert "secret" not in text
@@ -177,8 +183,9 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
     places = ("--on", "h1", "--on", "ssh login srun -c1", "--on", "ssh login srun -c1 --begin=now+1hour")
     figures = {}
     for ending in ("Ctrl-C", "SIGKILL", "SIGKILL of the group", "a lost network"):
+        caller.forget_notices()
         with caller.start(*places, "--no-local", "sleep.py", "1000", "1") as terminal:
-            until(lambda: terminal.output.count(": working") == 2, "both workers", within_s=INSTALLATION_S)
+            until(lambda: terminal.output.count(": joined") == 2, "both workers", within_s=INSTALLATION_S)
             until(lambda: "first result" in terminal.output, "a result")
             if ending == "a lost network":
                 with lab.disconnected():
@@ -228,6 +235,9 @@ SCENARIOS = {
     "small-files": file_scenarios.check_small_files,
     "retries": ssh_scenarios.check_retries,
     "passwords": ssh_scenarios.check_passwords,
+    "short-runs": ssh_scenarios.check_short_runs,
+    "packages": ssh_scenarios.check_packages,
+    "verdicts": ssh_scenarios.check_verdicts,
     "homes": ssh_scenarios.check_homes,
     "caches": ssh_scenarios.check_caches,
     "network-home": ssh_scenarios.check_network_home,

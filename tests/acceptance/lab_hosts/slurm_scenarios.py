@@ -201,6 +201,7 @@ def check_allocations(lab: Lab, directory: Path) -> dict[str, float]:
 
 
 def _check_both_nodes(cluster: Cluster, caller: Caller, script: str, options: str, *, cores: int, gpus: str) -> None:
+    cluster.login.run("rm", "-rf", ".local/state/task-swarm/notices")  # or an unchanged host would not be announced
     (caller.directory / "job.sh").write_text(script)
     argv = ("sbatch", "--output=log", "--time=2", *options.split(), "job.sh")
     done = cluster.login.run(*argv, variables={"PATH": _PATH, "HOSTS": "2"}, cwd=caller.directory)
@@ -208,5 +209,5 @@ def _check_both_nodes(cluster: Cluster, caller: Caller, script: str, options: st
     until(lambda: time.sleep(0.5) or not cluster.list_jobs(), "the job's end")
     log = (caller.directory / "log").read_text()
     assert f"node1: GPUs {gpus} of 2\nnode2: GPUs {gpus} of 2\n" in log, f"{options}\n{log}"
-    assert log.count(f"working in place on {cores} core") == 2, f"{options}\n{log}"
+    assert log.count(f"joined in place with {cores} core") == 2, f"{options}\n{log}"
     assert cluster.list_jobs(include_ended=True)[-1][1] == "COMPLETED"

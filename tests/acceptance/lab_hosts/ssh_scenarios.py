@@ -4,14 +4,23 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 from tests.acceptance.harness import until
-from tests.acceptance.lab_hosts.caller import INSTALLATION_S, Caller, list_shared, open_caller, wait_until_clean
+from tests.acceptance.lab_hosts.caller import (
+    INSTALLATION_S,
+    Caller,
+    count_calls,
+    list_shared,
+    open_caller,
+    wait_until_clean,
+)
 from tests.acceptance.lab_hosts.lab import Lab
+from tests.package_index import Index, IndexServer
 
 _REPEATED_CELL = """
 import sys, swarm.errors
@@ -58,10 +67,10 @@ def check_passwords(lab: Lab, directory: Path) -> dict[str, float]:
     with caller.start("--on", "3*pw", "--no-local", "sleep.py", "1000", "1") as terminal:
         until(lambda: "password:" in terminal.output, "the prompt")
         terminal.type("secret\n")
-        until(lambda: terminal.output.count(": working") == 3, "all workers")
+        until(lambda: terminal.output.count(": joined") == 3, "all workers")
         first_agent = min(pid for pid, line in host.list_processes() if "hosts.agent" in line)
         os.kill(first_agent, signal.SIGKILL)  # its ssh carries the other sessions
-        until(lambda: terminal.output.count(": working") == 4, "a new worker")
+        until(lambda: terminal.output.count(": joined") == 4, "a new worker")
         assert terminal.output.count(": lost") == 1
         assert terminal.output.count("password:") == 1
     wait_until_clean(lab)
@@ -92,6 +101,113 @@ def check_passwords(lab: Lab, directory: Path) -> dict[str, float]:
             assert ": failed" in terminal.output
             assert "not tried again" not in terminal.output
     return {}
+
+
+def check_short_runs(lab: Lab, directory: Path) -> dict[str, float]:
+    """Runs of 15 s prepare two new hosts with separate homes, over an uplink of 20 Mbit/s. The calls need NumPy."""
+    for name in ("h1", "h2"):
+        lab.add_host(name, home=name, cores=1)
+    caller = open_caller(lab, directory)
+    lab.limit_uplink(2_500_000)
+    figures: dict[str, float] = {}
+    for number in range(1, 21):
+        seconds = "1" if number <= 8 else "3"  # on a busy machine, even a prepared host needs 15 s to start
+        lines = caller.run("--on", "h1,h2", "short.py", seconds, within_s=INSTALLATION_S)
+        for name in re.findall(r"(h\d): joined", " ".join(lines)):
+            figures.setdefault(f"runs until {name} joins", number)
+        assert "435" in lines, lines
+        helpers = count_calls(lines)
+        for name in helpers:
+            figures.setdefault(f"runs until {name} helps", number)
+        if len(helpers) == 2:
+            break
+        assert any("ran no calls, because" in line for line in lines), lines
+        assert any("--no-local" in line for line in lines), lines
+    assert len(helpers) == 2, lines
+    figures["MB sent"] = lab.sent_bytes() / 1e6
+    assert figures["runs until h1 joins"] < figures["runs until h2 joins"], figures
+
+    lab.limit_uplink(None)
+    lab.add_host("h3", home="h3", cores=2)
+    caller.run("--on", "h3", "--no-local", "short.py", "0", within_s=INSTALLATION_S)
+    needed_mb = 2 * (lab.sent_bytes() / 1e6 - figures["MB sent"])
+    assert figures["MB sent"] < 1.15 * needed_mb, (figures, needed_mb)
+    return {**figures, "MB without interruptions": needed_mb}
+
+
+_USES_PACKAGES = """
+import multiprocessing, subprocess, tolerant
+def work(_):
+    return tolerant.extra.VERSION, subprocess.check_output(["greet"], text=True).strip()
+with multiprocessing.Pool() as pool:
+    print(*pool.apply(work, [0]))
+"""
+
+
+def check_packages(lab: Lab, directory: Path) -> dict[str, float]:
+    """An index cuts off every download, and later only some. The calls run a command that a wheel provides."""
+    lab.add_host("h1", cores=1, has_python=True, has_bubblewrap=True)
+    index = Index(directory / "index")
+    prefix = directory / "environment"
+    script = {"greeter-1.0.dist-info/entry_points.txt": "[console_scripts]\ngreet = greeter:main"}
+    index.add("greeter", "1.0", "def main(): print('hello')", extra_files=script)
+    index.add("tolerant", "1.0", "try:\n  import extra\nexcept ImportError:\n  pass")
+    index.add("extra", "1.0", f"# {directory}")  # no cache has this wheel
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", prefix], check=True)
+    install = [sys.executable, "-m", "uv", "pip", "install", "-q", f"--python={prefix}", "greeter", "tolerant", "extra"]
+    subprocess.run(install, env=os.environ | index.environment, check=True)
+    caller = Caller(directory, lab.variables)
+    (caller.directory / "main.py").write_text(_USES_PACKAGES)
+    arguments = ("--on", "h1", "--no-local", "main.py")
+    with IndexServer(index) as server:
+        caller.variables |= {"PATH": f"{prefix}/bin:{caller.variables['PATH']}", "VIRTUAL_ENV": str(prefix)}
+        caller.variables |= server.environment
+        server.cut_downloads = 1000
+        with caller.start(*arguments) as terminal:
+            assert terminal.process.wait(INSTALLATION_S) == 1
+            terminal.wait()
+            assert terminal.output.count("The hosts lack a package") == 1
+            assert "optional" not in terminal.output
+        server.cut_downloads = 3
+        lines = caller.run(*arguments, within_s=INSTALLATION_S)
+    assert "1.0 hello" in lines, lines
+    assert not any("lack" in line for line in lines), lines
+    return {}
+
+
+def check_verdicts(lab: Lab, directory: Path) -> dict[str, float]:
+    """A host is idle for lack of calls, and then of files. Each verdict's command changes that."""
+    lab.add_host("h1", cores=2, has_python=True, has_bubblewrap=True)
+    caller = open_caller(lab, directory, files=50)
+    caller.variables["SWARM_PROCESSES"] = "2"
+    caller.run("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+
+    lines = caller.run("--on", "h1", "sleep.py", "2", "10")
+    assert lines[0].startswith("No calls are going to h1"), lines
+    assert "at least 4 calls" in " ".join(lines), lines
+    assert count_calls(caller.run(*_read_advice(lines)[2:])) == {"h1": 2}
+
+    lines = caller.run("--on", "h1", "convert.py", "1")
+    assert _read_advice(lines) == ["swarm", "hosts", "add", "h1"], lines
+    files = caller.take_files()
+    lines = caller.run("--on", "h1", "--files", "out", "convert.py", "1")
+    assert caller.take_files() == files
+    assert count_calls(caller.run(*_read_advice(lines)[2:])).keys() == {"h1"}
+    assert caller.take_files() == files
+
+    caller.add_host("h1")
+    caller.run("--on", "h1", "convert.py", "1")
+    assert caller.take_files() == files
+    lines = caller.run("--on", "h1", "convert.py", "1")
+    assert count_calls(lines).keys() == {"h1"}, lines
+    notices = [line for line in lines if not line.startswith("[")]
+    assert len(notices) <= 4, lines
+    return {"lines in a warm run": len(notices)}
+
+
+def _read_advice(lines: list[str]) -> list[str]:
+    (command,) = (line for line in lines if line.startswith("  swarm "))
+    return shlex.split(command)
 
 
 def check_homes(lab: Lab, directory: Path) -> dict[str, float]:

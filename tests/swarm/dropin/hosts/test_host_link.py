@@ -128,7 +128,7 @@ async def test_an_upload_continues_after_the_intact_part_of_an_earlier_run(tmp_p
         pytest.param(0.5, 5, 1.5, False, id="slow first host"),
     ],
 )
-def test_a_host_waits_for_an_earlier_one_only_on_a_slow_uplink(first_mb, second_mb, now, waits):
+async def test_a_host_waits_for_an_earlier_one_only_on_a_slow_uplink(first_mb, second_mb, now, waits):
     first = Upload()
     second = Upload([first])
     first.record(first_mb * 1e6, 0.0, now=1.0)
