@@ -218,8 +218,81 @@ SAMPLED: Final = (
 #: Tests of PostgreSQL's dialect and locks. Elsewhere, that variant of the ``database`` fixture is long.
 ON_POSTGRESQL: Final = ("tests/rendezvous/ledger/cluster", "tests/rendezvous/ledger/db")
 
+#: Slow tests that CI leaves to ``--exhaustive``, each with the test that checks the same rule in CI.
+COVERED_BY: Final = (
+    (
+        "tests/acceptance/test_away.py::test_pages_in_progress_during_outage_are_fetched_once",
+        "tests/simulation/test_root_outage.py::test_results_survive_root_outage_without_refetching",
+    ),
+    (
+        "tests/acceptance/test_channels.py::test_operator_can_pay_out_workers_without_ether",
+        "tests/rendezvous/chain/test_channel_pay.py::test_all_workers_are_paid_in_one_transaction",
+    ),
+    (
+        "tests/acceptance/test_full_root.py::test_result_that_waits_for_room_blocks_no_other_job_and_is_paid_once",
+        "tests/swarm/worker/test_work.py::test_a_batch_that_waits_for_a_reservation_blocks_no_other_job",
+    ),
+    (
+        "tests/acceptance/test_generated_programs.py::test_programs_that_resume_or_use_a_worker_equal_python",
+        "tests/acceptance/test_placement.py::test_output_and_files_are_those_of_python_whatever_happens",
+    ),
+    (
+        "tests/acceptance/test_ipfs.py::test_inline_manifests_are_copied_to_kubo_despite_outage_and_restart",
+        "tests/rendezvous/store/test_copies.py::test_store_outage_does_not_block_polls_and_is_caught_up",
+    ),
+    (
+        "tests/acceptance/test_kills.py::test_poison_task_fails_after_killing_three_workers",
+        "tests/rendezvous/ledger/tasks/test_tasks.py::test_three_lost_workers_make_a_dead_letter_that_names_them",
+    ),
+    (
+        "tests/acceptance/test_kills.py::test_tasks_complete_once_when_root_is_killed_at_random",
+        "tests/acceptance/test_paid.py::test_each_task_is_paid_once_despite_root_kills",
+    ),
+    (
+        "tests/acceptance/test_lab.py::test_broken_worker_is_blamed_and_bad_inputs_are_not",
+        "tests/simulation/test_faults.py::test_broken_worker_is_blamed_and_returns_once_repaired",
+    ),
+    (
+        "tests/acceptance/test_operator.py::test_assign_mode_balances_load",
+        "tests/rendezvous/api/dispatch/test_assign.py::test_tasks_are_assigned_in_proportion_to_slots",
+    ),
+    (
+        "tests/acceptance/test_operator_two_roots.py::test_operator_actions_apply_to_both_roots",
+        "tests/rendezvous/ledger/cluster/test_races.py::test_operator_action_applies_to_all_later_polls_on_every_root",
+    ),
+    (
+        "tests/acceptance/test_paid_functions.py::test_map_is_paid_once_despite_kills",
+        "tests/acceptance/test_channels.py::test_each_task_is_paid_once_despite_root_crashes",
+    ),
+    (
+        "tests/acceptance/test_recovery.py::test_rendered_pages_without_a_voucher_are_paid_to_the_worker_that_fetched_them",
+        "tests/rendezvous/ledger/test_recovery.py::test_promised_rewards_are_paid_once_and_their_results_are_delivered_for_free",
+    ),
+    (
+        "tests/acceptance/test_resuming.py::test_no_change_to_the_files_leaves_a_stale_result",
+        "tests/acceptance/test_resuming.py::test_only_the_calls_that_have_read_a_changed_file_run_again",
+    ),
+    (
+        "tests/acceptance/test_rollback.py::test_vanished_job_is_reported_when_its_worker_returns_although_the_ledger_has_advanced",
+        "tests/rendezvous/ledger/test_rollback.py::test_lost_mark_starts_one_recovery_however_far_the_ledger_has_advanced",
+    ),
+    (
+        "tests/acceptance/test_sites_wishes.py::test_huge_retry_after_pauses_only_that_worker_for_an_hour",
+        "tests/rendezvous/ledger/tasks/test_quarantine.py::test_huge_retry_after_delays_only_the_reporter",
+    ),
+    (
+        "tests/simulation/test_scenarios.py::test_bulk_backlog_does_not_delay_interactive_tier",
+        "tests/rendezvous/policy/test_order.py::test_occasional_tier_is_served_immediately",
+    ),
+    (
+        "tests/simulation/test_scenarios.py::test_liar_does_not_slow_honest_workers",
+        "tests/rendezvous/ledger/tasks/test_quarantine.py::test_block_report_affects_only_that_worker_and_host",
+    ),
+)
+
 #: Long tests that CI leaves to ``--exhaustive``, because they repeat another test's rule or check a development tool.
 EXHAUSTIVE: Final = (
+    *(slow for slow, _ in COVERED_BY),
     "tests/acceptance/test_bench.py",
     "tests/acceptance/test_leftovers.py::test_killed_run_leaves_no_processes",
     "tests/acceptance/test_new_option.py",
@@ -250,15 +323,20 @@ EXHAUSTIVE: Final = (
 #: Likewise, the variants whose IDs start with a match of a regular expression. Each test must keep a variant in CI.
 EXHAUSTIVE_VARIANTS: Final = {
     # Further seeds.
-    "tests/acceptance/test_placement.py::test_output_and_files_are_those_of_python_whatever_happens": "[23]",
+    "tests/acceptance/test_placement.py::test_output_and_files_are_those_of_python_whatever_happens": "[023]",
     "tests/conformance/test_crawl_cases.py::test_a_random_finite_site_gives_the_rows_of_a_breadth_first_search": "[^0]",
     "tests/conformance/test_merged_changes.py::test_a_table_of_changes_always_equals_a_full_export": "[^0]",
-    "tests/simulation/test_long_calls.py": "[12]$",
+    "tests/rendezvous/chain/test_simulation.py::test_completed_tasks_are_paid_without_a_refill_at_a_steady_price": (
+        "[^0]"
+    ),
+    "tests/simulation/test_long_calls.py": "[12]$|2-120",
+    "tests/swarm/code/test_packing.py::test_ignored_files_are_those_that_git_ignores": r"\d\d",
     "tests/swarm/dropin/files/test_no_loss.py::test_no_version_of_the_user_is_lost": "[^0]",
     # PostgreSQL combined with another parameter. SQLite has every variant.
     "tests/rendezvous/chain/test_gas.py": "postgresql-alice",
     "tests/rendezvous/ledger/crawler": "postgresql-",
     "tests/rendezvous/ledger/tasks": "postgresql-",
+    "tests/rendezvous/ledger/test_recovery.py": "postgresql-(False-True|True-False)",
     "tests/rendezvous/money/test_checked_calls.py": "postgresql-.*channel",
     "tests/rendezvous/money/test_paid_refetches.py": "postgresql-.*task",
     # PostgreSQL for scheduling rules. CI still checks its query plans, the transition table and whole swarms on it.
@@ -280,8 +358,11 @@ EXHAUSTIVE_VARIANTS: Final = {
     "tests/acceptance/test_drop_ins.py::test_a_part_of_the_differential_suite": "optimized|joblib_forks|indirect",
     "tests/acceptance/test_export.py": "from-postgresql|submit",
     "tests/acceptance/test_inputs.py": "s3",
+    "tests/acceptance/test_local_sharing.py::test_job_continues_when_another_program_ends": "b-9",
+    "tests/acceptance/test_own_lane.py::test_what_only_the_drop_ins_accept_still_runs": "guarded-fork",
     "tests/acceptance/test_owner.py::test_the_traffic_cap_holds_in_both_directions": "large-files|failures",
-    "tests/acceptance/test_resuming.py": "clean$|sent$|workers-4",
+    "tests/acceptance/test_paid_functions.py::test_wrong_results_are_caught_and_not_paid": "task",
+    "tests/acceptance/test_resuming.py": "clean$|sent$",
     "tests/acceptance/test_rollback.py::test_paid_job_balances_after_a_copied_directory_is_put_back": "task",
     "tests/acceptance/test_rollback.py::test_paid_job_balances_after_a_copy_without_the_key_is_put_back": "task",
     "tests/acceptance/test_rollback.py::test_paid_job_balances_after_an_asynchronous_standby_is_promoted": "channel",
@@ -289,7 +370,8 @@ EXHAUSTIVE_VARIANTS: Final = {
     "tests/acceptance/test_successive_pools.py::test_a_sandbox_that_cannot_be_restored_is_replaced": "os",
     "tests/conformance/test_crawl_cases.py::test_a_trap_ends_after_some_dozens_of_pages_and_is_reported": "/cal",
     "tests/conformance/test_verdicts.py::test_every_interface_gives_the_same_report": "script|empty|disallowed|page",
-    "tests/simulation/test_faults.py": ".*two attempts",
+    "tests/simulation/test_faults.py": ".*two attempts|4-1-drop-in|2-8-default|4-200-default|2-10-drop-in",
+    "tests/simulation/test_shares.py": r"2-2-1\.0|3-1-2\.0|1-3-a/1 b/1|2-4-4",
     "tests/swarm/api/test_memory.py": "join$",
     "tests/swarm/dropin/test_launch.py::test_a_reference_is_loaded_by_any_child": "helpers-fork|email-spawn",
     "tests/swarm/formatting/test_uncaught.py": "(?!message).*-Pool",

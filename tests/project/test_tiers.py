@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.tiers import (
+    COVERED_BY,
     EXHAUSTIVE,
     EXHAUSTIVE_VARIANTS,
     LONG,
@@ -19,11 +20,12 @@ from tests.tiers import (
 )
 
 ROOT = Path(__file__).parents[2]
+SUBSTITUTES = [substitute for _, substitute in COVERED_BY]
 
 
 def test_every_listed_test_exists() -> None:
     """A renamed test would otherwise change its tier unnoticed."""
-    for entry in (*LONG, *NOT_LONG, *SAMPLED, *ON_POSTGRESQL, *EXHAUSTIVE, *EXHAUSTIVE_VARIANTS):
+    for entry in (*LONG, *NOT_LONG, *SAMPLED, *ON_POSTGRESQL, *EXHAUSTIVE, *EXHAUSTIVE_VARIANTS, *SUBSTITUTES):
         path, _, test = entry.partition("::")
         assert (ROOT / path).exists(), entry
         assert not test or f"def {test.partition('[')[0]}(" in (ROOT / path).read_text(), entry
@@ -42,6 +44,10 @@ def test_every_listed_test_exists() -> None:
 )
 def test_tier_follows_the_rules(test_id: str, parameters: dict[str, str], expected: bool) -> None:
     assert is_long(test_id, parameters) is expected
+
+
+def test_a_test_that_covers_another_stays_in_ci() -> None:
+    assert list(filter(is_exhaustive, SUBSTITUTES)) == []
 
 
 def test_only_matching_variants_leave_ci() -> None:
