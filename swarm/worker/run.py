@@ -84,6 +84,7 @@ from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
 
 if TYPE_CHECKING:
+    from swarm.api.client import ApiClient
     from swarm.crawler.parsing.parser_client import ParserProcess
     from swarm.worker.code.executor import CodeExecutor
 
