@@ -47,6 +47,8 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     is_recent: bool = False
     #: Why its content or its members stay on the caller.
     refusal: str = ""
+    #: Libraries look for it and do without it, so it is missing unless a call lists its directory.
+    is_optional: bool = False
     #: The target of a link.
     target: bytes = b""
     #: A file's content, if that was needed. A small file also comes with its data.
@@ -84,16 +86,15 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 MISSING: Final = Node()
+#: The versions of the paths that each key of a ``TaskUses`` stands for.
+Versions = dict[int, dict[bytes, Node]]
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """The versions that each key of a ``TaskUses`` stands for, and the keys of what each call has used itself."""
+    """What a task depends on, including what its process may have cached, and what each call has used itself."""
 
-    versions: dict[int, dict[bytes, Node]]
-    calls: dict[int, tuple[int, ...]]
-
-    def select(self, keys: Iterable[int]) -> list[tuple[str, Use, Node]]:
-        return [(os.fsdecode(path), get_use(key), node) for key in keys for path, node in self.versions[key].items()]
+    task: Versions
+    calls: dict[int, Versions]
 
 
 class Query(msgspec.Struct, frozen=True, tag=True):
@@ -119,6 +120,10 @@ class Download(msgspec.Struct, frozen=True, tag=True):
 
     node: Node
     may_link: bool = False
+
+
+def select_versions(versions: Versions, keys: Iterable[int]) -> list[tuple[str, Use, Node]]:
+    return [(os.fsdecode(path), get_use(key), node) for key in keys for path, node in versions[key].items()]
 
 
 def hash_name(name: str) -> int:

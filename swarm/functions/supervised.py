@@ -76,10 +76,13 @@ class SupervisedObserver(Reporter):
         """Start the supervisor, unless it is running. A keeper runs no task, so each of its forks gets its own."""
         if self._is_started:
             return
+        if isinstance(self._view, FetchingView):
+            self._view.add_modules()
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
         if isinstance(self._view, FetchingView):
             self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared)
+            self._watch_blocks()
         for owner, name in _CODE_SEARCHES:
             self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
         self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
@@ -221,6 +224,16 @@ class SupervisedObserver(Reporter):
         path = os.fsdecode(loader.path)
         is_installed = is_library(path) or path.startswith(self._surroundings.libraries)
         return Role.LIBRARY if is_installed and path not in self._own_files else Role.PROGRAM
+
+    def _watch_blocks(self) -> None:
+        field: Any = os.stat_result.st_blocks
+
+        def get_blocks(status: os.stat_result) -> Any:
+            if stat.S_ISREG(status[stat.ST_MODE]) and status.st_size and not field.__get__(status):
+                self._add(Kind.UNFETCHED, "the call asked for the disk usage of a file that it had not opened")
+            return field.__get__(status)
+
+        os.stat_result.st_blocks = property(get_blocks)  # type: ignore[assignment, method-assign]
 
     def _watch_field(self, name: str) -> None:
         field = getattr(os.stat_result, name)

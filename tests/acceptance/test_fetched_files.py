@@ -41,6 +41,7 @@ def test_seeded_operations_on_paths_give_the_results_of_python(caller, host):
 
 STATEFUL = """
 import importlib, mmap, multiprocessing, os, pathlib, sqlite3, subprocess, tempfile
+import edited
 
 def start():
     global log, weights, database
@@ -55,7 +56,8 @@ def work(number, scratch):
     script.write_text("#!/bin/sh\\necho ran")
     script.chmod(0o755)
     plugin = importlib.import_module(pathlib.Path("../survey/name.txt").read_text())
-    return weights[:], database.execute("select count(*) from t").fetchall(), plugin.VALUE
+    rows = database.execute("select count(*) from t").fetchall()
+    return weights[:], rows, plugin.VALUE, edited.VALUE, pathlib.Path("edited.py").read_text()
 
 os.mkdir("out")
 pathlib.Path("out/weights").write_text("0")
@@ -67,16 +69,22 @@ for _ in range(2):
             pathlib.Path("out/weights").write_text(str(number))
             own.execute("insert into t values (1)")
             print(pool.apply(work, (number, scratch)), sorted(os.listdir(scratch)))
+            pathlib.Path("edited.py").write_text(f"VALUE = 1{number}")
 print(subprocess.check_output("out/tool1.py"))
 """
 
 
 def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(caller):
-    files = {"stateful.py": STATEFUL, "plugin.py": "VALUE = 5", "../survey/name.txt": "plugin"}
+    files = {
+        "stateful.py": STATEFUL,
+        "plugin.py": "VALUE = 5",
+        "edited.py": "VALUE = 0",
+        "../survey/name.txt": "plugin",
+    }
     expected = run(caller, "stateful.py", files=files, launcher=[sys.executable])
     expected_files = caller.take_files()
 
-    done = run(caller, "--on", "box", "--no-local", "stateful.py")
+    done = run(caller, "--on", "box", "--no-local", "stateful.py", files=files)
 
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
     assert caller.take_files() == expected_files

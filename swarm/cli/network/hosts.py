@@ -34,7 +34,7 @@ from swarm.protocol.identity import write_private
 __all__: list[str] = []
 
 _CONSEQUENCES: Final = """While one of your programs uses an added host, that host can:
-  - read the files that it asks for, except keys and hidden files,
+  - read any of your files that it asks for, except keys and hidden files,
   - change the program's files, and read variables that do not look secret,
   - run code on this machine, as you, through the results that it returns.
 Add it only if you trust its administrators with your account."""

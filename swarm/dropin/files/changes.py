@@ -224,6 +224,8 @@ class Changes:
         entry = change.entry
         if entry.path not in self.refused or entry.action in (Action.DELETE, Action.DIRECTORY):
             return False
+        if self._is_added:  # such a host keeps the caches in its home, so this one is the program's own
+            return True
         root = str(find_root(entry.path, self._layout.shared))
         is_cached = any(self._layout.is_cache(path) for path in _list_lineage(entry.path) if len(path) > len(root))
         return not is_cached or digest_pieces(change.read()) in self._removed_files

@@ -22,6 +22,7 @@ from swarm.process.xdg import locate_xdg_home
 
 __all__: list[str] = []
 
+_SETTINGS: Final = "it has the settings of the swarm or of other applications"
 _SYSTEM: Final = re.compile(r"(/private)?/(bin|boot|etc|lib\w*|run(?!/media)|sbin|usr|var(?!/tmp|/folders))(/|$)")
 #: The names of our directories among the temporary files.
 _OWN_NAME: Final = re.compile(r"swarm-\w+-[0-9a-f]{16}|task-swarm-[\w-]+-\d+")
@@ -29,6 +30,8 @@ _OWN_NAME: Final = re.compile(r"swarm-\w+-[0-9a-f]{16}|task-swarm-[\w-]+-\d+")
 _SETTINGS_NAMES: Final = ("Library", "snap")
 #: The variable that moves each cache of models, and its usual name.
 _MODEL_CACHES: Final = {"HF_HOME": "huggingface", "TORCH_HOME": "torch"}
+#: Hugging Face's cache records in this directory which files a model does not have.
+_CACHE_METADATA: Final = ".no_exist"
 #: Beyond this number, the paths on the command line stand for their directories.
 _MAX_NAMED: Final = 100
 _MAX_EXAMINED: Final = 10_000
@@ -42,7 +45,7 @@ class Offer(msgspec.Struct, frozen=True):
 
     Attributes:
         paths: The working directory, and then the paths on the command line.
-        caches: The caches of models. Their hidden files are metadata.
+        caches: The caches of models.
         private: Our own state, and that of other applications.
     """
 
@@ -56,19 +59,20 @@ class Offer(msgspec.Struct, frozen=True):
         if not is_reproducible(path) or (_SYSTEM.match(path) and not find_root(path, self.paths)):
             return "it belongs to the system"
         if path in self.private or _OWN_NAME.fullmatch(name):
-            return "it has the settings of the swarm or of other applications"
+            return _SETTINGS
         reason = check_private(name)
-        if reason == HIDDEN and (path == self.paths[0] or find_root(path, self.caches)):
+        if reason == HIDDEN and (path in (self.paths[0], *self.caches) or name == _CACHE_METADATA):
             reason = None
         return reason or check_directory(path)
 
     def check_parents(self, path: str) -> str | None:
         """Return why a path stays here because of a directory above it."""
-        is_given = find_root(path, (self.paths[0], *self.caches))
+        given = find_root(path, (self.paths[0], *self.caches)) or "/"
         for parent in map(str, Path(path).parents[:-1]):
+            if _SYSTEM.match(parent) and not find_root(parent, self.paths):
+                continue  # the path's own check decides
             reason = self.check(parent)
-            is_on_the_way = reason == HIDDEN and is_given and find_root(is_given, [parent])
-            if reason and not is_on_the_way and not (_SYSTEM.match(parent) and not find_root(parent, self.paths)):
+            if reason and not (reason in (HIDDEN, _SETTINGS) and given.startswith(f"{parent}/")):
                 return reason
         return None
 
@@ -81,14 +85,13 @@ def build_offer(directory: str) -> Offer:
     homes = (cache, locate_xdg_home("config"), locate_xdg_home("data"), locate_xdg_home("state"))
     private = [f"{home}/{name}" for home in homes for name in ("swarm", "task-swarm")]
     private += filter(None, [os.environ.get("SWARM_PROFILE")])
-    settings = (os.path.expanduser(f"~/{name}") for name in _SETTINGS_NAMES)
-    private += (path for path in settings if not find_root(directory, [path]))
+    private += (os.path.expanduser(f"~/{name}") for name in _SETTINGS_NAMES)
     named = {path for path in _list_named() if not find_root(path, [directory])}
     if len(named) > _MAX_NAMED:
         named = set(map(os.path.dirname, named))
     return Offer(
         paths=(directory, *sorted(named - {"/"})[:_MAX_NAMED]),
-        caches=tuple(filter(os.path.isdir, map(os.path.realpath, caches))),
+        caches=tuple(path for path in map(os.path.realpath, caches) if _is_cache(path, directory)),
         private=tuple(map(os.path.realpath, private)),
     )
 
@@ -113,10 +116,15 @@ def cover_changes(layout: Layout, paths: Collection[str], *, is_repeated: bool =
     )
 
 
+def _is_cache(path: str, directory: str) -> bool:
+    """Return False if a variable such as ``TORCH_HOME=.`` names more than a cache."""
+    return os.path.isdir(path) and not any(find_root(own, [path]) for own in (directory, os.path.expanduser("~")))
+
+
 def _list_named() -> Iterator[str]:
     """Yield the paths on the command line, including outputs that do not exist yet."""
-    for word in sys.argv[1:]:
-        text = str(word).rpartition("=")[2]
+    words = list(map(str, sys.argv[1:]))
+    for text in (*words, *(word.partition("=")[2] for word in words)):
         if text and text.isprintable():
             path = os.path.realpath(os.path.expanduser(text))
             is_system = _SYSTEM.match(path) and (path.count("/") == 1 or os.access(path, os.X_OK))

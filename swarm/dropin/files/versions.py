@@ -13,7 +13,6 @@ from typing import Final
 from swarm.content.cid import iter_blocks
 from swarm.content.file_archive import read_file
 from swarm.content.file_uses import Use
-from swarm.content.layout import CACHE_NAME
 from swarm.content.offered_files import MISSING, Node, hash_listing
 from swarm.dropin.files.listing import CLUTTER, Stamp
 from swarm.dropin.files.snapshot import is_settled
@@ -26,12 +25,14 @@ __all__: list[str] = []
 _BLOCK_BYTES: Final = 512
 
 
-def is_omitted(path: str) -> bool:
-    """Return whether a path seems to be missing on hosts, because calls do without it."""
+def _is_clutter(name: str) -> bool:
+    return name in CLUTTER or name.startswith(STAGING_PREFIX)
+
+
+def _is_optional(path: str) -> bool:
+    """The variables of a dotenv file are sent or withheld one by one, and a cache works without its token."""
     name = os.path.basename(path)
-    if name in CLUTTER or name.startswith(STAGING_PREFIX) or CACHE_NAME.fullmatch(name):
-        return True
-    return ("env" in name and is_dotenv(Path(name))) or ("token" in name and is_cache_token(Path(path)))
+    return (name.startswith(".") and is_dotenv(Path(name))) or ("token" in name and is_cache_token(Path(path)))
 
 
 def read_version(path: str) -> Node:
@@ -40,7 +41,7 @@ def read_version(path: str) -> Node:
         status = os.lstat(path)
     except (FileNotFoundError, NotADirectoryError):
         return MISSING
-    if is_omitted(path):
+    if _is_clutter(os.path.basename(path)):
         return MISSING
     return Node(
         mode=status.st_mode,
@@ -50,12 +51,13 @@ def read_version(path: str) -> Node:
         changed_ns=status.st_ctime_ns,
         inode=status.st_ino,
         is_recent=stat.S_ISREG(status.st_mode) and not is_settled(Stamp(status.st_mode, changed_ns=status.st_ctime_ns)),
+        is_optional=_is_optional(path),
         target=os.readlink(os.fsencode(path)) if stat.S_ISLNK(status.st_mode) else b"",
     )
 
 
 def list_members(directory: str) -> Iterator[str]:
-    return (name for name in os.listdir(directory) if not is_omitted(f"{directory}/{name}"))
+    return (name for name in os.listdir(directory) if not _is_clutter(name))
 
 
 def is_unchanged(path: str, use: Use, seen: Node) -> bool:
@@ -64,7 +66,7 @@ def is_unchanged(path: str, use: Use, seen: Node) -> bool:
         present = read_version(path)
         if use is Use.LISTED and seen.is_directory:
             return seen.listing == hash_listing(list_members(path))
-        if present.stamp == seen.stamp:
+        if present.stamp == seen.stamp or present.is_optional:
             return True
         if use is Use.STATUS or not seen.is_file or (present.mode, present.size_bytes) != (seen.mode, seen.size_bytes):
             return False

@@ -29,7 +29,6 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid
 from swarm.privacy.files import decide_file
-from swarm.privacy.names import HIDDEN
 
 __all__: list[str] = []
 
@@ -148,8 +147,7 @@ class FileServer:
     def _read_status(self, path: str) -> Node:
         node = read_version(path)
         if not node.mode:
-            leads_to_cache = any(find_root(own, [path]) for own in (self._offer.paths[0], *self._offer.caches))
-            return Node(refusal=HIDDEN) if leads_to_cache else node
+            return node
         refusal = self._offer.check(path)
         if not (node.is_file or node.is_directory or node.target):
             refusal = "it is not a regular file"

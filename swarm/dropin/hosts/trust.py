@@ -90,8 +90,8 @@ def identify_place(place: Place) -> str:
     program, *arguments = place.words
     if os.sep in program:  # each project could have its own ./connect
         program = os.path.abspath(os.path.expanduser(program))
-    if os.path.basename(program) != "ssh":
-        return shlex.join([program, *arguments])
+    if os.path.basename(program) != "ssh":  # the same holds for the script in "sh connect.sh"
+        return shlex.join([program, *(os.path.abspath(word) if os.path.isfile(word) else word for word in arguments)])
     login, remote = split_ssh_arguments([*arguments, "sh"])
     try:
         done = subprocess.run([program, "-G", "-T", *login], capture_output=True, timeout=READ_LIMIT_S, check=False)

@@ -92,12 +92,12 @@ class OwnHosts(OtherMachines):
         offer = build_offer(self.layout.directory)
         secrets = {value.hex(): origin for value, origin in list_secrets().items()}
         self._hub.offer_files(msgspec.structs.asdict(offer), secrets)
-        paths = offer.paths
+        paths = (*offer.paths, *offer.caches)
         if not self._hub.check().are_all_added:
             paths = paths[:1]  # all hosts get the layout, and the others must not learn the command line
             if self.gaps is not None:
                 self.gaps.exclude_worker = self._exclude_others
-        self.layout = msgspec.structs.replace(self.layout, offered=(*paths, *offer.caches))
+        self.layout = msgspec.structs.replace(self.layout, offered=paths)
 
     def _exclude_others(self, result: Result, bundle: Bundle) -> bool:
         """Leave the job to added hosts if another one has lacked something, and return whether it has."""

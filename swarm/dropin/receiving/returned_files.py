@@ -23,7 +23,7 @@ from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
 from swarm.content.file_uses import Use
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
-from swarm.content.offered_files import Seen
+from swarm.content.offered_files import Seen, select_versions
 from swarm.content.signed_pickles import SIGNATURE_BYTES, is_signed_pickle
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin import reasons
@@ -59,7 +59,7 @@ _MAX_SPOOLED_BYTES: Final = 1_000_000
 _MAX_NAMES_BYTES: Final = 10_000_000
 _REMEDIES: Final = {
     NOT_OFFERED: "To let calls change it, name its directory on the command line, or name all paths with --files.",
-    HIDDEN: "To share a hidden directory, name it with another --files.",
+    HIDDEN: "To share a hidden directory, name it with --files, beside the other paths that calls use.",
     READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
 }
 _DOUBTS: Final = {
@@ -138,7 +138,8 @@ class Returned:
 
     def find_changed_input(self, index: int, *, is_ordered: bool) -> Obstacle | None:
         """Check a call's fetched files. Unless calls run in order, others add to its listings under Python too."""
-        for path, use, version in self.seen.select(self.seen.calls.get(index, ())) if self.seen else ():
+        versions = {} if self.seen is None else self.seen.calls.get(index, {})
+        for path, use, version in select_versions(versions, versions):
             if (is_ordered or use is not Use.LISTED) and not is_unchanged(path, use, version):
                 return reasons.CHANGED_INPUT.about(_show(path))
         return None

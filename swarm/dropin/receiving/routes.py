@@ -18,7 +18,7 @@ from swarm.content.environment import OWN_PYTHON, EnvironmentReport
 from swarm.content.file_archive import Stored
 from swarm.content.file_uses import Use
 from swarm.content.layout import Layout
-from swarm.content.offered_files import Node
+from swarm.content.offered_files import Node, select_versions
 from swarm.content.signed_pickles import is_signed_pickle
 from swarm.dropin import reasons
 from swarm.dropin.counts import POOLS
@@ -245,7 +245,7 @@ class Outcomes:
         keys = None if uses is None else uses.list_keys(index)
         if keys is None or (seen := self._files.seen) is None:
             return None
-        return seen.select(keys)
+        return select_versions(seen.task, keys)
 
     def _check_inputs(self, index: int, gaps: Gaps | None) -> None:
         """Compare the files that a call has fetched. An earlier call of its chunk may have written one meanwhile."""

@@ -16,7 +16,8 @@ from msgspec.structs import replace
 
 from swarm.content.file_uses import MEMBERS, Use, build_key, get_use
 from swarm.content.layout import ORIGINALS_LAYER
-from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node
+from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node, Versions
+from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.file_events import READING, Operation
 
@@ -65,11 +66,15 @@ class Mirror:
         self._prefix: Final = prefix
         self._covers: Final = covers
         self._list_open: Final = list_open
-        #: The version that calls have last seen of each path. The next two are indexes of those paths.
+        #: The version that the disk has of each path. The next two are indexes of those paths.
         self._versions: Final[dict[str, Node]] = {}
         self._members: Final[dict[str, set[str]]] = collections.defaultdict(set)
         self._by_key: Final[dict[int, list[str]]] = collections.defaultdict(list)
-        #: The paths that the process had from the start, such as its modules.
+        #: The version of each path when a call last used it. A test does not replace content that may be cached.
+        self._last_used: Final[dict[str, Node]] = {}
+        #: The directories that calls have listed, whose optional members therefore exist.
+        self._revealed: Final[set[str]] = set()
+        #: The paths that the process had from the start, and that stay as they are.
         self._own: Final[set[str]] = set()
         #: Those that its initializer has written, and the large files that it shares with other processes.
         self._initialized: Final[set[str]] = set()
@@ -78,6 +83,7 @@ class Mirror:
         #: The space that each file takes, if it could become an empty placeholder again.
         self._sizes: Final[dict[str, int]] = {}
         self._added_bytes = 0
+        self._allocated_bytes = 0
         #: The paths that this task has compared, the directories that it has completed, and what this call has used.
         self._compared: Final[set[str]] = set()
         self._listed: Final[set[str]] = set()
@@ -105,17 +111,21 @@ class Mirror:
         self._used.add(path)
         self._check_refusal(path, need)
         if operation in (Operation.LIST, Operation.REMOVE, Operation.REMOVE_DIRECTORY):
+            self._reveal(path)
             self._list(path)
-        if path in self._linked and operation not in READING:
-            self._unlink(path, self._list_open())
-        if path in self._placeholders and need is Need.CONTENT:
-            may_compare_inodes = is_command and path in self._sizes  # as cp does, after its test of the placeholder
-            self._fill(path, may_link=operation in READING and not may_compare_inodes and path not in self._open)
-        elif path in self._placeholders:
-            self._allocate(path)
+        self._prepare_file(path, operation, is_command=is_command)
         if operation not in READING:
             self._keep_original(path)
+        if need is not Need.STATUS or self._last_used.get(path, MISSING).content is None:
+            self._last_used[path] = self._versions[path]
         return paths
+
+    def list_modules(self, directory: str) -> None:
+        """Complete a directory for the import system. In a withheld one, that finds only the bundle's modules."""
+        if self._covers(directory):
+            self._resolve(directory, Need.MEMBERS, follows_link=True)
+            with contextlib.suppress(Withheld):
+                self._list(directory)
 
     def prepare_move(self, first: str, second: str) -> None:
         """Make two paths ready to replace each other, with everything below them."""
@@ -143,8 +153,37 @@ class Mirror:
                 _remove(self._locate_original(path))
             self._keep_original(path)
 
-    def end_call(self) -> None:
-        """Free the space of earlier calls' files. The view must have undone all changes."""
+    def end_call(self, keys: Iterable[int] = ()) -> Versions:
+        """Return what some keys have meant during this call. The view must have undone its changes."""
+        versions = {
+            key: {self._encode(path): self._versions[path] for path in self._iter_paths(key, among=self._used)}
+            for key in keys
+        }
+        self._free_space()
+        self._allocated_bytes = 0
+        self._used.clear()
+        return versions
+
+    def describe(self, keys: Iterable[int]) -> Versions:
+        """Return what some keys have meant when calls last used them."""
+        versions = collections.ChainMap(self._last_used, self._versions)
+        return {
+            key: {self._encode(path): versions[path] for path in self._iter_paths(key, among=self._last_used)}
+            for key in keys
+        }
+
+    def _prepare_file(self, path: str, operation: Operation, *, is_command: bool) -> None:
+        if path in self._linked and operation not in READING:
+            self._unlink(path, self._list_open())
+        if path not in self._placeholders:
+            return
+        if operation not in _NEEDS:
+            may_compare_inodes = is_command and path in self._sizes  # as cp does, after its test of the placeholder
+            self._fill(path, may_link=operation in READING and not may_compare_inodes)
+        elif is_command:
+            self._allocate(path)
+
+    def _free_space(self) -> None:
         if self._added_bytes > _MAX_UNUSED_BYTES or len(self._changed) > _MAX_CHANGED:
             self._used.update(self._list_open())
             for path in self._changed.keys() - self._used:
@@ -155,18 +194,14 @@ class Mirror:
             self._added_bytes = 0
             for path in self._sizes.keys() - self._used:
                 del self._sizes[path]
-                self._write_placeholder(path)
-        self._used.clear()
+                self._write_placeholder(path, self._versions[path])
 
-    def describe(self, keys: Iterable[int]) -> dict[int, dict[bytes, Node]]:
-        """Return the versions that some keys of a ``TaskUses`` stand for."""
-        return {key: {self._encode(path): self._versions[path] for path in self._iter_paths(key)} for key in keys}
-
-    def _iter_paths(self, key: int) -> Iterator[str]:
+    def _iter_paths(self, key: int, among: Collection[str]) -> Iterator[str]:
+        """Yield a key's paths. One for many members of a directory stands only for those that were used."""
         use = get_use(key)
         for path in () if use is Use.WRITTEN else self._by_key.get(key - use, ()):
             if path.endswith(MEMBERS) and use is not Use.LISTED:
-                yield from self._members[path.removesuffix(MEMBERS)] - self._initialized
+                yield from self._members[path.removesuffix(MEMBERS)].intersection(among) - self._initialized
             elif path.removesuffix(MEMBERS) not in self._initialized:
                 yield path.removesuffix(MEMBERS)
 
@@ -205,35 +240,47 @@ class Mirror:
         parent = self._versions.get(directory)
         is_callers = parent is None or parent.is_directory or parent.refusal
         node = self._catalogue.find(self._strip(path)) if is_callers and directory not in self._listed else MISSING
+        if node.is_optional and directory not in self._revealed:
+            node = MISSING
         old = self._versions.get(path)
         if old is None:
-            self._index(path)
+            self._index(path, node)
         if old is None or old.stamp != node.stamp or old.is_recent:
-            if path in self._linked:
-                self._unlink(path, self._open)
-            self._set_version(path, node)
-            is_same_file = path in self._changed or (old is not None and old.inode == node.inode)
-            if path not in self._own:
-                self._create(path, node, is_open=is_same_file and path in self._open)
+            self._update(path, old or MISSING, node)
         self._compared.add(path)
 
-    def _index(self, path: str) -> None:
+    def _index(self, path: str, node: Node) -> None:
         self._members[os.path.dirname(path)].add(path)
         for name in (path, path + MEMBERS):
             self._by_key[build_key(Use.READ, self._encode(name))].append(name)
-        if os.path.lexists(path):
+        is_replaceable = path.endswith(".py") and node.is_file and not node.refusal  # imports do not read it
+        if os.path.lexists(path) and not is_replaceable:
             self._own.add(path)
+
+    def _update(self, path: str, old: Node, node: Node) -> None:
+        if path in self._linked:
+            self._unlink(path, self._open)
+        is_same_file = node.is_file and (path in self._changed or old.inode == node.inode)
+        if path in self._own:
+            self._set_version(path, node)
+        elif is_same_file and path in self._open and os.path.isfile(path):  # a thread may be reading it
+            self._fill(path, may_link=False)
+            self._changed.pop(path, None)
+            _remove(self._locate_original(path))
+        else:
+            self._versions[path] = replace(MISSING, is_recent=True)  # after an error, it is created again
+            self._create(path, node)
+            self._set_version(path, node)
 
     def _set_version(self, path: str, node: Node) -> None:
         self._versions[path] = replace(node, data=None, names=None, members=None)
 
-    def _create(self, path: str, node: Node, *, is_open: bool) -> None:
-        """Replace what the disk has. An open file keeps its inode, and an initializer may have made a directory."""
+    def _create(self, path: str, node: Node) -> None:
+        """Replace what the disk has, apart from a directory that an initializer has made."""
         if not (node.is_directory and os.path.isdir(path) and not os.path.islink(path)):
             self._forget(path)
             _remove(self._locate_original(path))
-            if not (node.is_file and is_open and os.path.isfile(path)):
-                _remove(path)
+            _remove(path)
         if node.is_directory:
             os.makedirs(path, exist_ok=True)
             os.makedirs(self._locate_original(path), exist_ok=True)
@@ -241,7 +288,7 @@ class Mirror:
             target = os.fsdecode(node.target)
             os.symlink(self._prefix + target if target.startswith("/") else target, path)
         elif node.is_file:
-            self._write_placeholder(path)
+            self._write_placeholder(path, node)
         elif node.mode:
             os.mkfifo(path)  # it only appears in listings
 
@@ -264,6 +311,15 @@ class Mirror:
         if need is not Need.STATUS or not node.is_file:
             raise Withheld(path, node.refusal)
 
+    def _reveal(self, directory: str) -> None:
+        """Let a call see the optional files, because it may be about to archive or move their directory."""
+        if directory not in self._revealed and self._versions[directory].is_directory:
+            members = self._catalogue.find(self._strip(directory), Need.MEMBERS).members or {}
+            self._revealed.add(directory)
+            for name, node in members.items():
+                if node.is_optional and (path := f"{directory}/{os.fsdecode(name)}") in self._compared:
+                    self._update(path, MISSING, node)
+
     def _list(self, path: str) -> None:
         if path in self._listed or not self._versions[path].is_directory:
             return
@@ -278,28 +334,31 @@ class Mirror:
         self._set_version(path, node)
         self._listed.add(path)
 
-    def _write_placeholder(self, path: str) -> None:
-        if path in self._linked:
-            self._linked.remove(path)
-            os.unlink(path)
+    def _write_placeholder(self, path: str, node: Node) -> None:
+        _remove(path)  # another process or a scratch file may have a link to the content
+        self._linked.discard(path)
         self._placeholders.add(path)
-        with _rewrite(path, self._versions[path]) as descriptor:
-            os.ftruncate(descriptor, self._versions[path].size_bytes)
+        with _rewrite(path, node):
+            pass
 
     def _unlink(self, path: str, open_paths: Collection[str]) -> None:
         """Stop sharing a file that is about to change."""
         if path in open_paths:
             raise OSError("it changed while a call had it open, and it is too large for a copy in each process")
-        self._write_placeholder(path)
+        self._write_placeholder(path, self._versions[path])
 
     def _allocate(self, path: str) -> None:
         """Give a placeholder the space that its file takes, because its status shows that to programs such as du."""
         node = self._versions[path]
         size_bytes = min(node.size_bytes, node.allocated_bytes)
-        if size_bytes and path not in self._sizes:
-            self._reserve(path, size_bytes)
-            with _rewrite(path, node) as descriptor:
-                os.ftruncate(descriptor, node.size_bytes)
+        if path in self._sizes:
+            return
+        self._allocated_bytes += size_bytes
+        if self._allocated_bytes > MAX_INPUT_BYTES:
+            raise OSError("a command has examined too many files that it has not opened")
+        self._reserve(path, size_bytes)
+        with _rewrite(path, node) as descriptor:
+            if size_bytes:
                 os.posix_fallocate(descriptor, 0, size_bytes)
 
     def _fill(self, path: str, *, may_link: bool) -> None:
@@ -319,7 +378,7 @@ class Mirror:
             with source, _rewrite(path, node) as descriptor, open(descriptor, "wb", closefd=False) as target:
                 shutil.copyfileobj(source, target)
         self._set_version(path, node)
-        self._placeholders.remove(path)
+        self._placeholders.discard(path)
 
     def _reserve(self, path: str, size_bytes: int) -> None:
         if size_bytes + _RESERVED_BYTES > shutil.disk_usage(path).free:
@@ -352,12 +411,13 @@ class Mirror:
 
 @contextlib.contextmanager
 def _rewrite(path: str, node: Node) -> Iterator[int]:
-    """Yield the descriptor of an emptied file, and then set its mode and time. Programs notice if its inode changes."""
+    """Yield the descriptor of a file, and then set its size, mode and time. Programs notice if its inode changes."""
     with contextlib.suppress(FileNotFoundError):
         os.chmod(path, 0o600)
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT)
     try:
         yield descriptor
+        os.ftruncate(descriptor, node.size_bytes)
         os.fchmod(descriptor, node.mode & 0o777 | stat.S_IRUSR)
         os.utime(descriptor, ns=(node.modified_ns, node.modified_ns))
     finally:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import io
-import itertools
 import os
 import posix
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from importlib.machinery import SourceFileLoader
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +17,7 @@ import msgspec
 from swarm.content.file_archive import Action, Entry, Stored
 from swarm.content.file_uses import TaskUses
 from swarm.content.layout import CODE_LAYER, ORIGINALS_LAYER, Layout
-from swarm.content.offered_files import Seen
+from swarm.content.offered_files import Seen, Versions
 from swarm.content.signed_pickles import sign_pickle
 from swarm.functions.fetching.predictions import MAX_ARGUMENT_BYTES
 from swarm.functions.file_events import UNOBSERVED
@@ -37,7 +38,7 @@ class FetchingView(View):
     def __init__(self, layout: Layout, prefix: str, result_key: str) -> None:
         self._result_key: Final = result_key
         self._call_mirror: Callable[..., Any] = lambda *_: {}  # a keeper has no supervisor, and changes nothing
-        self._keys: dict[int, tuple[int, ...]] = {}
+        self._calls: dict[int, Versions] = {}
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
     def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool]) -> None:
@@ -55,27 +56,43 @@ class FetchingView(View):
             with super().record_changes(index, arguments):
                 yield
         finally:
+            versions = self._call_mirror("end_call", self.recorder.list_last_keys())
             if index is not None:
-                self._keys[index] = self.recorder.list_last_keys()
-            self._call_mirror("end_call")
+                self._calls[index] = versions
 
     def report_versions(self, uses: TaskUses | None) -> None:
         """Add the versions of a task's files to its changes, so that a resumed run can compare them.
 
         Their signature shows the caller that the changes come from a host that it still trusts.
         """
-        keys = set(itertools.chain(uses.iter_all_keys() if uses else (), *self._keys.values()))
-        seen = Seen(self._call_mirror("describe", keys), self._keys)
-        self._keys = {}
+        seen = Seen(self._call_mirror("describe", set(uses.iter_all_keys() if uses else ())), self._calls)
+        self._calls = {}
         data = sign_pickle(msgspec.msgpack.encode(seen), self._result_key)
         self._save([Stored(Entry(os.fsencode(ORIGINALS_LAYER), Action.SEEN, len(data)), io.BytesIO(data))], 0, 0)
 
+    def add_modules(self) -> None:
+        """Let imports have the modules as the program has imported them, even if their files have changed or stay.
+
+        Everything else that opens those paths gets the caller's present files.
+        """
+        sources = {}
+        for path in self.layout.list_code_files():
+            if path.endswith(_MODULE_SUFFIXES):
+                sources[path] = os.path.realpath(self.prefix + CODE_LAYER + path.removeprefix(self.prefix))
+                shutil.copyfile(sources[path], path)
+        get_data = SourceFileLoader.get_data
+
+        def read_bundled(loader: SourceFileLoader, path: str) -> bytes:
+            return get_data(loader, sources.get(path, path))
+
+        SourceFileLoader.get_data = read_bundled  # type: ignore[method-assign, assignment]
+        importlib.invalidate_caches()  # they have the listings of the empty directories
+        self._unshared.discard_changes()
+
     def _copy_layers(self) -> None:
-        """Copy the modules as the program has imported them. The bundle's other files may change, and are fetched."""
+        """Create only directories, because a keeper cannot restore the files that a job replaces."""
         for path in self.layout.list_code_files():
             os.makedirs(os.path.dirname(path), exist_ok=True)
-            if path.endswith(_MODULE_SUFFIXES):
-                shutil.copyfile(self.prefix + CODE_LAYER + path.removeprefix(self.prefix), path)
 
     def _list_upper(self) -> Stamps:
         paths = self._call_mirror("list_changed")

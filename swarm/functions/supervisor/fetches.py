@@ -40,6 +40,9 @@ class Fetches:
         if role == Role.WORKER and not self._is_search(*operands[0]):
             return []
         try:
+            if role == Role.WORKER and operands[0][0] is Operation.LIST:
+                self._mirror.list_modules(operands[0][1])
+                return []
             return self._prepare(name, operands, is_command=is_command)
         except Withheld as exc:
             if role != Role.WORKER:  # Python does without the code that it cannot find

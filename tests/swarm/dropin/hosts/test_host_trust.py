@@ -86,3 +86,14 @@ def test_added_hosts_inherit_neither_secrets_nor_the_settings_of_this_machine(tm
     local = dict.fromkeys(["PATH", "HOME", "LD_PRELOAD", "LC_ALL", "https_proxy", "TMUX_PANE", "CARD_PIN"], "1234")
 
     assert list_portable(sent | secret | local) == sent
+
+
+def test_the_same_script_name_in_another_project_is_another_place(tmp_path, monkeypatch):
+    identities = set()
+    for project in (tmp_path / "first", tmp_path / "second"):
+        project.mkdir()
+        (project / "connect.sh").touch()
+        monkeypatch.chdir(project)
+        identities.add(identify_place(Place("sh connect.sh")))
+
+    assert len(identities) == 2

@@ -11,9 +11,11 @@ import msgspec
 import pytest
 
 from swarm.content.cid import is_raw, links
+from swarm.content.file_uses import Use, build_key
 from swarm.content.layout import Layout
-from swarm.content.offered_files import Answer, Need, Query
+from swarm.content.offered_files import Answer, Need, Query, select_versions
 from swarm.dropin.files import offer
+from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.hosts.file_server import FileServer
 from swarm.functions.fetching import mirror
 from swarm.functions.fetching.catalogue import Catalogue
@@ -106,6 +108,7 @@ def test_a_host_gets_nothing_private_by_any_path(home, monkeypatch):
     os.symlink(home / ".ssh", "keys")
     os.symlink("../.ssh/config", "innocent.txt")
     os.mkfifo("pipe")
+    monkeypatch.setenv("TORCH_HOME", ".")
     monkeypatch.setattr("sys.argv", ["program.py", "../.ssh", "--notes=.notes", "server.pem", "../.cache/browser"])
     names = [*PRIVATE, ".ssh", "work/.git", "work/keys", "work/keys/config", "work/innocent.txt", "work/pipe"]
     paths = [f"{home}/{name}" for name in (*names, "work/../.ssh/config", "work//.notes", "work/.notes/")]
@@ -152,7 +155,7 @@ def test_a_listing_and_a_status_fetch_no_content(home):
     host = Host(home)
 
     host.mirror.prepare(str(host.work), Operation.LIST)
-    host.mirror.prepare(f"{host.work}/table", Operation.TEST)
+    host.mirror.prepare(f"{host.work}/table", Operation.TEST, is_command=True)
 
     assert os.listdir(host.work) == ["table"]
     for field in ("st_size", "st_mode", "st_mtime_ns", "st_blocks"):
@@ -183,6 +186,58 @@ def test_one_request_brings_the_small_files_of_a_whole_task(home):
 )
 def test_paths_are_predicted_from_arguments(path, first, second, expected):
     assert list(predict_paths(path, pickle.dumps(first), [pickle.dumps(second)])) == [expected]
+
+
+def test_a_project_among_applications_settings_does_not_expose_them(home, monkeypatch):
+    write_files(home, {"Library/Cloud/project/a": "a", "Library/cookies": "private"})
+    monkeypatch.chdir(home / "Library/Cloud/project")
+
+    answer = open_server().answer(Query({bytes(path): Need.CONTENT for path in home.glob("Library/**/*")}))
+
+    assert [node.data for node in answer.nodes.values() if node.data] == [b"a"]
+
+
+def test_a_dotenv_file_is_missing_for_a_search_but_cannot_be_left_out_of_an_archive(home):
+    Path(".env").write_text("private")
+    host = Host(home)
+
+    host.mirror.list_modules(str(host.work))
+    with pytest.raises(FileNotFoundError):
+        host.read(".env")
+    host.mirror.prepare(str(host.work), Operation.LIST)
+
+    assert os.listdir(host.work) == [".env"]
+    with pytest.raises(mirror.Withheld):
+        host.read(".env")
+
+
+def test_a_task_depends_on_the_version_that_its_process_may_have_cached(home):
+    Path("config").write_text("1")
+    host = Host(home)
+    keys = [build_key(Use.READ, bytes(home / "work/config"))]
+    host.read("config")
+    Path("config").write_text("2")
+
+    host.begin_task()
+    host.mirror.prepare(f"{host.work}/config", Operation.TEST)
+
+    assert is_unchanged(*select_versions(host.mirror.end_call(keys), keys)[0])
+    assert not is_unchanged(*select_versions(host.mirror.describe(keys), keys)[0])
+
+
+def test_an_eviction_leaves_the_content_of_a_scratch_link(home, monkeypatch):
+    monkeypatch.setattr(mirror, "_MAX_UNUSED_BYTES", 0)
+    write_files(home / "work", {"a": "first", "b": "second"})
+    host = Host(home)
+    host.read("a")
+    os.link(host.work / "a", home / "scratch")
+
+    host.mirror.end_call()
+    host.read("b")
+    host.mirror.end_call()
+
+    assert not (host.work / "a").stat().st_blocks
+    assert (home / "scratch").read_text() == "first"
 
 
 def test_an_open_file_shows_the_programs_later_writes(home):
