@@ -10,7 +10,6 @@ import contextlib
 import functools
 import glob
 import importlib.util
-import itertools
 import math
 import os
 import posix  # the functions of os are wrapped
@@ -263,13 +262,6 @@ class LocalRecorder(FileRecorder):
     def _on_temporary_close(self, closer: Any) -> None:
         if closer.delete:
             self._observe(self._note_removal, closer.name)
-
-    def _on_conversion(self, filename: Any) -> None:
-        super()._on_conversion(filename)
-        for frame in itertools.takewhile(lambda frame: get_package(frame) == "h5py", iter_frames()):
-            if frame.f_locals.get("mode", "r") != "r" and not frame.f_locals.get("driver"):  # some write several files
-                self._measured.add(self._resolve(_locate(filename)))
-                self.writes.watch_hdf5()
 
     def _note_removal(self, file: Any, directory: int | None = None) -> None:
         """Count a file that is about to lose its content, if the task has written that."""

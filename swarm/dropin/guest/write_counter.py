@@ -11,7 +11,6 @@ import contextlib
 import functools
 import io
 import logging
-import pkgutil
 import posix
 import re
 import socket
@@ -36,12 +35,6 @@ __all__: list[str] = []
 _ORIGINALS: Final = (posix.fstat, posix.write, io.FileIO.write)
 #: The time that reading the kernel's count takes twice.
 _MEASUREMENT_S: Final = 6e-6
-_HDF5_FUNCTIONS: Final = {
-    "h5py._hl.files": ("make_fid",),
-    "h5py:Dataset": ("__setitem__", "flush", "resize", "write_direct"),
-    "h5py:File": ("close", "flush"),
-    "h5py:Group": ("__setitem__", "copy", "create_dataset"),
-}
 _SQLITE_METHODS: Final = ("__exit__", "close", "commit", "execute", "executemany", "executescript", "rollback")
 #: These statements let SQLite write to a file to which the call has not connected.
 _OTHER_DATABASE: Final = re.compile(r"\b(attach|vacuum\b[^;]*\binto)\b", re.IGNORECASE)
@@ -63,7 +56,6 @@ class WriteCounter:
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
         self._has_other_database = False
-        self._has_hdf5 = False
         self._has_tls = False
 
     def install(self) -> None:
@@ -127,18 +119,6 @@ class WriteCounter:
 
         raw.write = write
 
-    def watch_hdf5(self) -> None:
-        """Count what h5py writes, because it rewrites some parts of its files, and skips others."""
-        if self._has_hdf5:
-            return
-        self._has_hdf5 = True
-        with contextlib.suppress(AttributeError, ImportError):  # with another layout, its calls run again
-            for path, names in _HDF5_FUNCTIONS.items():
-                owner = pkgutil.resolve_name(path)
-                for name in names:
-                    setattr(owner, name, self._measure(getattr(owner, name)))
-            watch_method(pkgutil.resolve_name("h5py:HLObject"), "__init__", self._hold_handle)
-
     def watch_sqlite(self, connect: Callable[..., Any]) -> Callable[..., Any]:
         """Return a ``sqlite3.connect`` whose connections count what they write. SQLite writes most pages twice."""
         module = sys.modules["_sqlite3"]
@@ -169,10 +149,6 @@ class WriteCounter:
     def _add(self, inode: int, size_bytes: int) -> None:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
-
-    def _hold_handle(self, owner: object, handle: object) -> None:
-        if not self._budget.is_spent:  # the attributes are released in their order
-            vars(owner).update(_id=handle, _last_reference=_LastReference(handle, self))
 
     def _derive(self, base: Any) -> Any:
         """Return a subclass whose methods are measured, because those of SQLite's classes cannot be replaced."""
@@ -222,15 +198,3 @@ class WriteCounter:
                 raise
 
         return measured
-
-
-class _LastReference:
-    """A reference to an object that writes when it is destroyed, as an HDF5 dataset does with its cache."""
-
-    def __init__(self, value: object, counter: WriteCounter) -> None:
-        self._value = value
-        self._counter: Final = counter
-
-    def __del__(self) -> None:
-        with self._counter:
-            del self._value

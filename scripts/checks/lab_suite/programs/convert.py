@@ -47,7 +47,8 @@ def convert(way, number):
     except (OSError, ValueError):
         value = None
     Path(f"results/{number}.txt").write_text(str(value))
-    create(way, number, value, "results/copies")
+    if way != "h5py":  # it rewrites parts of its files, so its calls would run again
+        create(way, number, value, "results/copies")
     return value, os.urandom(8).hex()
 
 
