@@ -81,7 +81,8 @@ class SupervisedObserver(Reporter):
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
         if isinstance(self._view, FetchingView):
-            self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared)
+            state = self._supervisor.state
+            self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared, lambda: state.has_written)
             self._watch_blocks()
         for owner, name in _CODE_SEARCHES:
             self._assign_role(owner, name, lambda *_, **__: Role.WORKER)

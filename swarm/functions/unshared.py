@@ -34,6 +34,7 @@ class UnsharedFiles:
     def __init__(self, layout: Layout, upper: str, top: str = "") -> None:
         #: Returns whether a path is one of the caller's, whose changes the view returns.
         self.is_fetched: Callable[[str], bool] = lambda _: False
+        self.has_written: Callable[[], bool] = lambda: True
         self._top: Final = top
         self._layout: Final = layout
         self._upper: Final = upper
@@ -48,7 +49,8 @@ class UnsharedFiles:
         self._search(compares_all=True)
 
     def note_outputs(self) -> None:
-        self._outputs.update(self._search(compares_all=len(self._stamps) <= _MAX_COMPARED))
+        if self.has_written():
+            self._outputs.update(self._search(compares_all=len(self._stamps) <= _MAX_COMPARED))
 
     def take_outputs(self) -> list[str]:
         """Return the outputs since the last call of this method."""

@@ -37,14 +37,17 @@ class FetchingView(View):
 
     def __init__(self, layout: Layout, prefix: str, result_key: str) -> None:
         self._result_key: Final = result_key
-        self._call_mirror: Callable[..., Any] = lambda *_: {}  # a keeper has no supervisor, and changes nothing
+        self._has_written: Callable[[], bool] = lambda: False  # a keeper has no supervisor, and changes nothing
         self._calls: dict[int, Versions] = {}
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
-    def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool]) -> None:
+    def attach(
+        self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], has_written: Callable[[], bool]
+    ) -> None:
         self._call_mirror = call_mirror
         self.recorder.is_shared = is_shared
         self._unshared.is_fetched = is_shared
+        self._has_written = self._unshared.has_written = has_written
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         arguments = [data if len(data) <= MAX_ARGUMENT_BYTES else b"" for data in arguments]
@@ -56,7 +59,8 @@ class FetchingView(View):
             with super().record_changes(index, arguments):
                 yield
         finally:
-            versions = self._call_mirror("end_call", self.recorder.list_last_keys())
+            keys = self.recorder.list_last_keys()
+            versions = self._call_mirror("end_call", keys) if keys or self._has_written() else {}
             if index is not None:
                 self._calls[index] = versions
 
@@ -95,7 +99,7 @@ class FetchingView(View):
             os.makedirs(os.path.dirname(path), exist_ok=True)
 
     def _list_upper(self) -> Stamps:
-        paths = self._call_mirror("list_changed")
+        paths = self._call_mirror("list_changed") if self._has_written() else {}
         return {path: (number, *_stamp(path)) for path, number in paths.items()}
 
     def _find_touched(self) -> set[str]:

@@ -39,6 +39,9 @@ class Fetches:
         operands = [(operation, _OWN_PROCESS.sub(f"/proc/{thread}", path)) for operation, path in operands]
         if role == Role.WORKER and not self._is_search(*operands[0]):
             return []
+        for operation, path in operands:
+            if operation not in READING and "/__pycache__" not in path and path != os.devnull:
+                self._record.state.has_written = True
         try:
             if role == Role.WORKER and operands[0][0] is Operation.LIST:
                 self._mirror.list_modules(operands[0][1])

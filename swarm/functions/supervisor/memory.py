@@ -37,6 +37,7 @@ class State(ctypes.Structure):
         is_guarded: A fork of the program would not do that again, so it must not change the user's data.
         is_stopped: The call has been stopped, and the process can have no further lasting effect.
         has_handles: Calls have opened files or connections through which later ones may have lasting effects.
+        has_written: A process that fetches files has changed some path. Until then, calls leave nothing to find.
     """
 
     _fields_ = (
@@ -45,6 +46,7 @@ class State(ctypes.Structure):
         ("is_guarded", ctypes.c_bool),
         ("is_stopped", ctypes.c_bool),
         ("has_handles", ctypes.c_bool),
+        ("has_written", ctypes.c_bool),
     )
 
 
