@@ -131,7 +131,6 @@ class _Root:
 
 
 def _import_root() -> None:
-    from rendezvous.http_client import import_aiohttp
-
-    import_aiohttp()
+    # import_aiohttp() would change SSL_CERT_FILE while the hub passes its variables to hosts and to uv.
+    import_lean("aiohttp")
     import_lean("structlog", KECCAK_BACKEND, "rendezvous.private_root")

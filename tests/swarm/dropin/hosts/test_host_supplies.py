@@ -177,3 +177,10 @@ def test_a_directory_that_others_can_enter_is_not_used(tmp_path, monkeypatch):
 
     with open_workspace() as workspace:
         assert not workspace.is_relative_to(tmp_path)
+
+
+def test_the_import_of_the_root_changes_no_variable_that_hosts_could_inherit():
+    program = """import sys, rendezvous.private
+sys.addaudithook(lambda event, arguments: event == "os.putenv" and print(arguments[0]))
+rendezvous.private._import_root()"""
+    assert subprocess.check_output([sys.executable, "-c", program]) == b""
