@@ -172,6 +172,8 @@ class OwnHosts(OtherMachines):
                 f"{list_names(layer.imported)} cannot be pickled, and a host would have to run the script again",
                 hint="create such objects in the pool's initializer",
             )
+        if self.layout.offered and not self.is_in_place:
+            NOTICES.disclose("Added hosts get the files that calls open, apart from keys and hidden files.")
         if not self.is_in_place:
             super().announce(layer, state)
 
