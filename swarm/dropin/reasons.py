@@ -228,7 +228,7 @@ WITHHELD_FILE: Final = Obstacle(
 PRIVATE_FILE: Final = Obstacle(
     Kind.REFUSED,
     "it needs a file that added hosts do not get:\n\t{}",
-    "To send it, name it with --read, and name the program's other paths with --read or --files.",
+    "To send it, name it with --read, and share the rest with --files, as in: --files . --read .settings",
 )
 UNFETCHED_FILE: Final = Obstacle(Kind.UNFETCHED, "a file did not reach its host:\n\t{}")
 CHANGED_INPUT: Final = Obstacle(

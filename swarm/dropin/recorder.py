@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import functools
 import hashlib
 import os
 import sys
@@ -15,10 +16,11 @@ from swarm.content.environment import EnvironmentReport
 from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
+from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
-from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey
+from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
@@ -251,7 +253,18 @@ class Recorder:
                 is_script_or_log,
             )
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
+        elif name is None and is_own_task(attempt.task):
+            name = _find_offered_change(self.runs, attempt.run)
         return None if name is None else show_path(name)
+
+
+@functools.cache
+def _find_offered_change(runs: Runs, run: int) -> bytes | None:
+    """Return a changed file that compiled code may have read here. With added hosts, the offered paths are shared."""
+    if not runs.had_added_hosts:
+        return None
+    offer = load("swarm.dropin.files.offer").build_offer(os.getcwd())
+    return min(runs.list_unrecorded_changes(run, (), offer.paths), default=None)
 
 
 def _finish() -> None:

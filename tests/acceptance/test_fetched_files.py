@@ -204,3 +204,26 @@ def test_with_both_kinds_of_host_the_added_one_rewrites_source_files(caller):
 
     assert done.returncode == 0, done.stderr
     assert set(caller.take_files().values()) == {b"x!"}
+
+
+COMPILED = """
+import ctypes, multiprocessing, os, time
+
+def read(_):
+    time.sleep(0.2)
+    return os.read(ctypes.CDLL(None).open(b"value.txt", 0), 10), os.getppid()
+
+values = set()
+with multiprocessing.Pool() as pool:
+    while len({parent for _, parent in values}) < 2:
+        values.update(pool.map(read, range(40), 1))
+print({value for value, _ in values})
+"""
+
+
+def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(caller):
+    run(caller, "--on", "box", "compiled.py", files={"compiled.py": COMPILED, "value.txt": "old"})
+
+    done = run(caller, "--on", "box", "--resume", "compiled.py", files={"value.txt": "new"})
+
+    assert done.stdout == "{b'new'}\n", done.stderr

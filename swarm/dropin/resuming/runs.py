@@ -10,7 +10,7 @@ import os
 import random
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
@@ -97,6 +97,7 @@ class Runs:
         }
         self.changed_packages: Final[list[str | None]] = []
         self.changed_variables: Final = _find_changed_variables(self.journal.records)
+        self.had_added_hosts: Final = any(isinstance(one, Inherited) for one in self.journal.records)
         self.unchecked: Final = _list_unchecked(self.journal.records)
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
         self.preparing: Final = {one.function: one.name for one in self.journal.records if isinstance(one, Prepares)}
@@ -145,9 +146,11 @@ class Runs:
         ]
         return next(iter(min(differences, key=len, default=())), None)
 
-    def list_unrecorded_changes(self, run: int, shared: Sequence[str]) -> set[bytes]:
-        """Return the files in the working directory that were changed after a run, and that nothing compares."""
-        paths = set(iter_changed([_DIRECTORY], self._pauses[run + 1 :]))
+    def list_unrecorded_changes(
+        self, run: int, shared: Sequence[str], directories: Iterable[str] = (_DIRECTORY,)
+    ) -> set[bytes]:
+        """Return the files in some directories that were changed after a run, and that nothing compares."""
+        paths = set(iter_changed(directories, self._pauses[run + 1 :]))
         if paths:
             paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
