@@ -101,6 +101,8 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     assert first.stdout == "[0, 7, 14, 21]\n", first.stderr
     assert "joined in place with 1 core" in first.stderr
     assert "Sending" not in first.stderr
+    assert f"4 calls ran on '{HERE}'." in first.stderr
+    assert "in place" not in second.stderr  # the host has not changed
     assert second.stdout == "[0, 7, 14, 3]\n", second.stderr
     assert "Reused the results of 4 of 4 calls" in unchanged.stderr
     assert caller.take_files()["03.txt"] == b"NEW"

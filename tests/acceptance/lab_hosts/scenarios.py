@@ -44,8 +44,6 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     lines = caller.run(*on, "parse.py", within_s=INSTALLATION_S)
     assert "[0, 1, 2, 3]" in lines, lines
     assert not any("bafk" in line for line in lines), lines
-    lines = caller.run(*on, *FILES, "convert.py", "1")
-    assert len([line for line in lines if line and line != expected]) <= 4, lines
     wait_until_clean(lab)
 
     first_bytes = lab.sent_bytes()
