@@ -29,6 +29,7 @@ class Program(NamedTuple):
         stdin: The file that it gets as its standard input.
         log: A file with timestamps, which is not compared.
         is_ordered: Under ``python``, its lines always have the same order.
+        raster: A GeoTIFF whose tiles are stored in the order in which calls finish. Its profile and pixels count.
     """
 
     name: str
@@ -39,11 +40,19 @@ class Program(NamedTuple):
     stdin: str | None = None
     log: str | None = None
     is_ordered: bool = True
+    raster: str | None = None
 
 
 PROGRAMS = (
     Program("deeptools", "genomics", Files.COMPILED, "bamCoverage -b reads.bam -o depth.bg -of bedgraph -bs 5 -p 4", 4),
-    Program("rio_color", "geography", Files.COMPILED, "rio color -j 4 scene.tif vivid.tif saturation 1.3", 2.5),
+    Program(
+        "rio_color",
+        "geography",
+        Files.COMPILED,
+        "rio color -j 4 scene.tif vivid.tif saturation 1.3",
+        2.5,
+        raster="vivid.tif",
+    ),
     Program("pyogrio", "geography", Files.COMPILED, "convert_surveys.py", 5),
     Program("pymupdf", "documents", Files.COMPILED, "render_pages.py ../library/book.pdf pages", 5),
     Program("soundfile", "audio", Files.COMPILED, "resample_audio.py recordings ../resampled", 1.5),

@@ -27,6 +27,9 @@ _HERE = Path(__file__).parent
 _TIMEOUT_S = 900
 #: A slowed process runs for this long between its pauses.
 _SLICE_S = 0.05
+_DIGEST_RASTER = """import hashlib, rasterio, sys
+with rasterio.open(sys.argv[1]) as file:
+    print(file.profile, hashlib.sha256(file.read()).hexdigest())"""
 
 
 class Run(NamedTuple):
@@ -140,6 +143,9 @@ class Runner:
         took_s = time.monotonic() - started_at
         paths = [path for path in list_files(self._home) if path.name != program.log]
         files = {os.path.relpath(path, study): digest_files([path]) for path in paths}
+        if program.raster in files and exit_code == 0:
+            command = [self._python, "-c", _DIGEST_RASTER, program.raster]
+            files[program.raster] = subprocess.check_output(command, cwd=study, text=True)
         text = output.read_text()
         if not program.is_ordered:
             text = "\n".join(sorted(text.splitlines()))
