@@ -43,6 +43,10 @@ def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(tmp_path)
         assert changed.stdout.split() == ["['3']", "unpickled", "NoneType"], changed.stderr
         assert "the variable SCALE has changed" in changed.stderr
 
+        unchanged = run(caller, *arguments)
+        assert unchanged.stdout == changed.stdout
+        assert "Reused the results of 2 of 2 calls" in unchanged.stderr
+
         listing = caller.manage_hosts("list").stdout
         assert re.search(r"lab1 +1 +sandbox +[\d.]+ MB in /home/user/.cache/task-swarm/hosts", listing), listing
         assert "/var/tmp/task-swarm-workers-" in listing
@@ -52,7 +56,7 @@ def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(tmp_path)
         assert not host.run("find", "/home/user", "/tmp", "/var/tmp", "-type", "f").stdout
 
         removed = run(caller, *arguments)
-        assert removed.stdout.split() == ["['3']", "UnsupportedValue"], removed.stderr
+        assert removed.stdout.split() == ["[]", "UnsupportedValue"], removed.stderr
         assert "their host is no longer trusted" in removed.stderr
 
 
