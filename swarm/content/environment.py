@@ -113,6 +113,8 @@ class Kind(enum.StrEnum):
     UNFETCHED = "unfetched"
     #: Without a sandbox, a result or a returned file names the directory that stands for the caller's root.
     RELOCATED = "relocated"
+    #: A file in ``__pycache__`` that a call has written other than by an import.
+    BYTECODE = "bytecode"
 
 
 #: A kind and a name. Later releases may add kinds.

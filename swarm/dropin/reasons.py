@@ -241,6 +241,9 @@ RELOCATED_PATH: Final = Obstacle(
     "it returned an absolute path in a {}, which differs on a host without a sandbox",
     "Use relative paths, or ask the host's administrator to allow user namespaces.",
 )
+WRITTEN_BYTECODE: Final = Obstacle(
+    Kind.BYTECODE, "it wrote bytecode, which stays on its worker:\n  {}", loses_output=True
+)
 EARLIER_GAP: Final = Obstacle(None, "it may use what an earlier call with a gap has left in its process")
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK

@@ -60,7 +60,7 @@ _REPEATED_KINDS: Final = frozenset(
     {Kind.DESTINATION, Kind.NETWORK, Kind.PATH, Kind.PATTERN, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE}
     | {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.EXTENSION, Kind.FINALIZER, Kind.SPELLING, Kind.SYSTEM_PROGRAM}
     | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.UNOBSERVED}
-    | {Kind.REFUSED, Kind.RELOCATED, Kind.UNFETCHED}
+    | {Kind.REFUSED, Kind.UNFETCHED}
 )
 _ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)

@@ -35,6 +35,7 @@ __all__: list[str] = []
 #: Python looks for modules and their source with these. It does without the script, which workers do not have.
 _CODE_SEARCHES: Final = (
     (FileFinder, "find_spec"),
+    (SourceFileLoader, "set_data"),  # this caches bytecode
     (importlib.metadata.FastPath, "search"),  # type: ignore[attr-defined]
     (inspect, "getsourcefile"),
     (linecache, "checkcache"),
@@ -180,7 +181,9 @@ class SupervisedObserver(Reporter):
                 self._remember(kind, name)
         while self._view is not None and self._view.relocated:
             self._call = 0
-            self._add(Kind.RELOCATED, self._view.relocated.pop())
+            name = self._view.relocated.pop()
+            self._seen.discard((Kind.RELOCATED, name))  # it concerns each task that does so, and no others
+            self._add(Kind.RELOCATED, name)
         optional = []
         for kind, limit in _OPTIONAL_KINDS.items():
             optional += [encode_observation(kind, one.name) for one in findings if one.kind is kind][-limit:]

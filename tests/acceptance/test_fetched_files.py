@@ -88,7 +88,7 @@ def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(cal
 
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
     assert caller.take_files() == expected_files
-    assert "also reading files in" in done.stderr
+    assert "also fetching files in" in done.stderr
 
 
 def test_resuming_compares_fetched_files_and_restores_outputs(caller):
@@ -126,10 +126,11 @@ def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, pat
 
     assert done.stdout == "b''\n", done.stderr
     assert path in done.stderr
+    assert ("swarm hosts add other" in done.stderr) == ("other" in options)
 
 
 DEPENDENT = """
-import multiprocessing, os, pathlib
+import multiprocessing, os, pathlib, py_compile
 
 def step(number):
     pathlib.Path(f"out/{number}").touch()
@@ -141,15 +142,17 @@ def locate(name):
 os.mkdir("out")
 with multiprocessing.Pool() as pool:
     print(pool.map(step, range(2), 2), pool.apply(locate, ["data"]))
+    pool.apply(py_compile.compile, ["words.py"])
 """
 
 
-def test_an_earlier_calls_file_and_a_relocated_path_do_not_go_unnoticed(caller):
+def test_an_earlier_calls_file_a_relocated_path_and_bytecode_do_not_go_unnoticed(caller):
     done = run(caller, "--on", "strict", "--no-local", "dependent.py", files={"dependent.py": DEPENDENT})
 
     notices = " ".join(done.stderr.split())
     assert "changed before its result arrived: out/0" in notices
     assert "returned an absolute path" in notices
+    assert "wrote bytecode" in notices
 
 
 LARGE = """

@@ -126,9 +126,9 @@ def _list_named() -> Iterator[str]:
     words = list(map(str, sys.argv[1:]))
     for text in (*words, *(word.partition("=")[2] for word in words)):
         if text and text.isprintable():
-            path = os.path.realpath(os.path.expanduser(text))
+            path = _find_outermost_new(os.path.realpath(os.path.expanduser(text)))
             is_system = _SYSTEM.match(path) and (path.count("/") == 1 or os.access(path, os.X_OK))
-            if is_reproducible(path) and os.path.isdir(os.path.dirname(path)) and not is_system:
+            if is_reproducible(path) and not is_system:
                 yield path
 
 

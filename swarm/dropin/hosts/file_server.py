@@ -200,4 +200,4 @@ class FileServer:
         directory = find_root(path, self._offer.caches) or os.path.dirname(path)
         self._further.add(directory)
         name = escape_line(show_path(directory)) if len(self._further) <= _MAX_ANNOUNCED else "further directories"
-        self._say(f"Added hosts are also reading files in {name}")
+        self._say(f"Added hosts are also fetching files in {name}")

@@ -64,7 +64,10 @@ def _describe(options: Options) -> Iterator[str]:
         yield from _describe_paths(layout)
     else:
         yield "Added hosts get the files that calls open, apart from keys and hidden files."
-        yield _list("Calls there may write in new directories, and in:", list(build_offer(layout.directory).paths))
+        yield _list(
+            "Calls there may write in directories that the program creates, and in:",
+            list(build_offer(layout.directory).paths),
+        )
     if layout.shared:
         yield from _describe_files(layout, project)
     yield from _describe_variables(layout, options.variables, main, project)

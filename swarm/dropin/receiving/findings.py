@@ -52,6 +52,7 @@ _REMEMBERED_S: Final = 5.0
 _MAX_REMEMBERED: Final = 10_000
 #: These need no comparison with this machine.
 _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
+    Kind.BYTECODE: reasons.WRITTEN_BYTECODE,
     Kind.REFUSED: reasons.PRIVATE_FILE,
     Kind.RELOCATED: reasons.RELOCATED_PATH,
     Kind.UNFETCHED: reasons.UNFETCHED_FILE,

@@ -36,12 +36,14 @@ from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.hosts.client import HUBS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
+from swarm.dropin.options import DEFAULTS
 from swarm.dropin.pickles.parts import discard
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.file_summary import Section, Summary
 from swarm.dropin.receiving.output import find_output
 from swarm.dropin.resuming.history import History
 from swarm.errors import MalformedInput, SwarmError
+from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
@@ -304,6 +306,10 @@ def _summarize(pid: int) -> None:
     if pid != os.getpid():
         return
     _program.summary.show()
+    if NOTICES.suggested_paths and HUBS and not DEFAULTS.get("files") and not DEFAULTS.get("read"):
+        places = dict.fromkeys(host.place for hub in HUBS.values() for host in hub.list_hosts() if not host.is_added)
+        if places:
+            NOTICES.add(f"To let hosts fetch files without options, run:\n  swarm hosts add {shell.join(list(places))}")
     if NOTICES.suggested_paths and hasattr(sys, "last_value"):  # a traceback has pushed the warning off the screen
         options = []
         for path, kinds in sorted(NOTICES.suggested_paths.items()):

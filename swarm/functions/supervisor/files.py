@@ -113,6 +113,14 @@ class Files:
         if self.listener is not None and not event.is_library:
             self._announce(event, zone, self.listener)
 
+    def note_bytecode(self, operation: Operation | None, path: str, *, may_be_import: bool) -> None:
+        """Report bytecode that a call writes on purpose, as ``compileall`` does. A view never returns that."""
+        if operation is not Operation.REPLACE or may_be_import:
+            return
+        directory, _, name = path.rpartition("/__pycache__/")
+        if directory and name.endswith(".pyc") and self._surroundings.view and self._surroundings.is_shared(directory):
+            self._record.add(Kind.BYTECODE, self._surroundings.shorten(path))
+
     def take_uses(self) -> Uses:
         uses = Uses(
             list(self._uses), len(self._uses) < _MAX_PATHS and not self._has_strayed, self._stray, self._versions

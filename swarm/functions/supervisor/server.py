@@ -190,6 +190,7 @@ class Server:
             return
         path = self._resolve(path, follows_link=not (operation in _RELINKING or name.startswith("rename")))
         is_command = not is_library and self._is_descendant(stop.thread)
+        self._files.note_bytecode(operation, path, may_be_import=is_command or is_library)
         for event in _list_events(stop, name, operand, path, is_library=is_library):
             if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
                 self._files.note(event)

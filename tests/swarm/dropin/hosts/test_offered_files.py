@@ -137,12 +137,12 @@ def test_a_host_gets_models_and_other_directories_and_the_user_is_told(home):
 
 def test_only_the_programs_own_directories_are_writable(home, monkeypatch):
     write_files(home, {"survey/a": "", "named/a": "", ".hidden/a": ""})
-    monkeypatch.setattr("sys.argv", ["program.py", "--out=../named", "../.hidden"])
+    monkeypatch.setattr("sys.argv", ["program.py", "--out=../named", "../.hidden", "../new/year=2024"])
     started_ns = time.time_ns()
     monkeypatch.setattr(offer, "read_start_time_ns", lambda: started_ns)
     time.sleep(0.03)  # the clock for files lags
     (home / "frames").mkdir()
-    writable = ["work/new/a", "named/b", "frames/new/a"]
+    writable = ["work/new/a", "named/b", "new", "new/year=2024/a", "frames/new/a"]
     names = [*writable, "survey/a", "survey/new/a", ".hidden/a", "a"]
 
     layout = offer.cover_changes(Layout(directory=os.getcwd(), home=str(home)), [f"{home}/{name}" for name in names])
