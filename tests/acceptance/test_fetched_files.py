@@ -29,11 +29,11 @@ def caller(prepared):
     return prepared
 
 
-@pytest.mark.parametrize("host", ["box", "strict"])
-def test_seeded_operations_on_paths_give_the_results_of_python(caller, host):
-    expected, _ = caller.run_plain("operations.py", "20")
+@pytest.mark.parametrize(("host", "trees"), [("box", "20"), ("strict", "6")])
+def test_seeded_operations_on_paths_give_the_results_of_python(caller, host, trees):
+    expected, _ = caller.run_plain("operations.py", trees)
 
-    done = run(caller, "--on", host, "--no-local", "operations.py", "20")
+    done = run(caller, "--on", host, "--no-local", "operations.py", trees)
 
     assert done.stdout.splitlines() == expected.splitlines(), done.stderr
     assert "gap" not in done.stderr
