@@ -59,8 +59,13 @@ except KeyboardInterrupt:
 def hosts() -> None:
     """Manage the hosts that you trust with your files.
 
-    After 'swarm hosts add lab1', 'swarm python --on lab1 SCRIPT' needs no options for files, variables or results.
-    """
+    A program on an added host needs no options for files, variables or results.
+
+    \b
+    Examples:
+      swarm hosts add lab1
+      swarm python --on lab1 convert.py photos thumbnails
+    """  # noqa: D301 -- the backspace keeps click from wrapping the examples
 
 
 @hosts.command(

@@ -58,7 +58,7 @@ class Dispatcher:
         pass
 
 
-def ignore(*_):
+def ignore(*_, **_options):
     pass
 
 
@@ -108,7 +108,7 @@ def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksiz
 
 
 def complete(task, *entries):
-    manifest = SimpleNamespace(outcomes=[SimpleNamespace(took_s=1.0, environment=None)])
+    manifest = SimpleNamespace(worker="worker", outcomes=[SimpleNamespace(took_s=1.0, environment=None)])
     meta = {"entries": list(entries)}
     succeed(task.future, Result(task=task.task_id, urls=(), status=Status.COMPLETED, manifest=manifest, meta=meta))
 
@@ -378,7 +378,7 @@ def test_a_later_group_fails_only_if_no_earlier_one_finishes_its_chunk(is_supers
     ],
 )
 def test_a_group_that_shares_objects_is_repeated_as_a_whole(monkeypatch, entries, refused, lane):
-    files = SimpleNamespace(find_obstacle={refused: SILENT}.get, apply=ignore)
+    files = SimpleNamespace(find_obstacle={refused: SILENT}.get, find_changed_input=ignore, apply=ignore)
     monkeypatch.setattr(Outcomes, "_files", property(lambda _: files, ignore), raising=False)
     monkeypatch.setattr(Route, "_unpack", lambda *_: "workers")
     scheduler, tasks, _ = schedule(0)
