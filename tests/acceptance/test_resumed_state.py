@@ -67,7 +67,7 @@ def find_action(category):
 def compute(_):
     action = find_action(UserWarning)
     left = [physics.MASS, physics._steps, find_action(RuntimeWarning), logging.getLogger("lab").level]
-    conda = subprocess.getoutput("cd $(echo con)da/conda-meta; ls ffmpeg*")  # a named directory would be recorded
+    conda = subprocess.getoutput("d=con; cd $d'da'/conda-meta; ls ffmpeg*")  # a named directory would be recorded
     level = logging.getLogger().getEffectiveLevel()
     found = [physics.G, physics.OPTIONS["dpi"], physics._precision, action, level, FACTOR, conda]
     return [*found, *left, physics.UNITS["length"]], os.urandom(8).hex()

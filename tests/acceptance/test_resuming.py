@@ -133,11 +133,12 @@ def run_readers(caller, directory, *arguments):
 def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
     directory = create_inputs(caller, "exact")
     items = directory / "data/items"
-    _, marks, _ = run_readers(caller, directory, "readers.py", "items")
+    arguments = ("--no-local", "readers.py", "items")  # one process with a mutable global would stay here
+    _, marks, _ = run_readers(caller, directory, *arguments)
 
     def resume():
         earlier = dict(marks)
-        _, new_marks, messages = run_readers(caller, directory, "readers.py", "items")
+        _, new_marks, messages = run_readers(caller, directory, *arguments)
         marks.update(new_marks)
         return {name for name in marks if marks[name] != earlier.get(name)}, messages
 
