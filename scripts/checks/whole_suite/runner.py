@@ -24,6 +24,7 @@ from tests.acceptance.lab_hosts import Lab
 from tests.tied import tied
 
 _HERE = Path(__file__).parent
+_HUB_EXIT_S = 20
 _TIMEOUT_S = 900
 #: A slowed process runs for this long between its pauses.
 _SLICE_S = 0.05
@@ -128,7 +129,11 @@ class Runner:
     def _run(
         self, program: Program, launcher: Sequence[str], label: str, *, lab: Lab | None = None, slowdown: float = 1
     ) -> Run:
-        clear_home(self._home)
+        try:
+            clear_home(self._home)
+        except OSError:  # the previous program's hub is still saving its state
+            time.sleep(_HUB_EXIT_S)
+            clear_home(self._home)
         shutil.copytree(self._prepare_case(program) / "home", self._home, dirs_exist_ok=True)
         study = self._home / "study"
         command = tied([*launcher, *program.command.format(size=self._choose_size(program)).split()])
