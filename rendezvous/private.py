@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from rendezvous.working_copy import open_working_copy
 from swarm.dropin.hosts.hub import Hub
-from swarm.dropin.hosts.link import Socket
+from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Socket
 from swarm.dropin.hosts.start import Program
 from swarm.errors import SwarmError
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
@@ -101,7 +101,9 @@ class _Root:
         return await (await self._get_api()).invite()
 
     async def connect(self, *, is_added: bool) -> Socket:
-        return await asyncio.open_unix_connection(self._added_socket if is_added else self._socket)
+        return await asyncio.open_unix_connection(
+            self._added_socket if is_added else self._socket, limit=MAX_PAYLOAD_BYTES
+        )
 
     def count_processes(self, label: str) -> int:
         return self._api.result().count_processes(label)

@@ -21,6 +21,7 @@ from typing import Any, Final
 
 from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
 from swarm.dropin.hosts.workspace import PORT_FILE, locate_cache, open_workspace, remove_expired
+from swarm.process.platform import keep_freed_memory
 
 __all__: list[str] = []
 
@@ -48,6 +49,7 @@ def main() -> None:
     pipes = (os.dup(0), os.dup(1))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)  # other output would break the link
+    keep_freed_memory()
     with open_workspace() as workspace:
         os.write(pipes[1], f"{greeting}\n".encode())
         asyncio.new_event_loop().run_until_complete(_Agent(workspace).run(*pipes))
@@ -179,7 +181,7 @@ class _Agent:
     def _forward(self, connection: socket.socket) -> None:
         # asyncio omits this for a socket of create_server. A second small write would then wait 40 ms for an ACK.
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        opening = asyncio.ensure_future(asyncio.open_connection(sock=connection))
+        opening = asyncio.ensure_future(asyncio.open_connection(sock=connection, limit=MAX_PAYLOAD_BYTES))
         opening.add_done_callback(lambda _: self._link.forward(opening.result()))
 
     async def _follow_files(self) -> None:
@@ -230,9 +232,9 @@ def _list_worker_variables(index_url: str) -> dict[str, str]:
 async def _open_pipes(input_descriptor: int, output_descriptor: int) -> Socket:
     status = os.fstat(input_descriptor)
     if stat.S_ISSOCK(status.st_mode) and os.path.samestat(status, os.fstat(output_descriptor)):
-        return await asyncio.open_connection(sock=socket.socket(fileno=input_descriptor))
+        return await asyncio.open_connection(sock=socket.socket(fileno=input_descriptor), limit=MAX_PAYLOAD_BYTES)
     loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader()
+    reader = asyncio.StreamReader(MAX_PAYLOAD_BYTES)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), open(input_descriptor, "rb"))  # noqa: ASYNC230, SIM115
     transport, protocol = await loop.connect_write_pipe(
         lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader()),

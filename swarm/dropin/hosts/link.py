@@ -21,14 +21,15 @@ __all__: list[str] = []
 #: Either end gives up after this long without a frame.
 SILENCE_S: Final = 30.0
 PING_INTERVAL_S: Final = 5.0
-MAX_PAYLOAD_BYTES: Final = 64 * 1024
+MAX_PAYLOAD_BYTES: Final = 256 * 1024
 #: It allows 80 MB/s at a round trip of 50 ms.
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
 #: A smaller amount is not worth a frame of credit.
 _CREDIT_BYTES: Final = _WINDOW_BYTES // 8
 #: Compression adds a few bytes to random data, and the result must still fit in a frame.
 _MAX_DATA_BYTES: Final = MAX_PAYLOAD_BYTES - 1024
-#: After a large piece that compression has not halved, a connection sends this much as it is, which is faster.
+#: If compression does not halve a piece of this size, a connection sends the next bytes as they are, which is faster.
+_TRIAL_BYTES: Final = 16 * 1024
 _UNCOMPRESSED_BYTES: Final = 2 * 1024 * 1024
 _MAX_STREAMS: Final = 128
 #: The kind, the number of the connection, and the size of the payload.
@@ -122,7 +123,7 @@ class Link:
 
     def send(self, kind: Kind, payload: bytes = b"", number: int = 0) -> None:
         if not self._writer.is_closing():
-            self._writer.write(_HEADER.pack(kind, number, len(payload)) + payload + b"\n")
+            self._writer.write(b"".join((_HEADER.pack(kind, number, len(payload)), payload, b"\n")))
 
     def forward(self, local: Socket) -> None:
         """Connect a socket on the host to the hub's server."""
@@ -137,7 +138,8 @@ class Link:
                 kind, number, size_bytes = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
                 if size_bytes > MAX_PAYLOAD_BYTES or not Kind.PING <= kind <= Kind.CLOSE:
                     raise LinkLost("something else has written to the command's output")
-                payload = (await self._reader.readexactly(size_bytes + 1))[:-1]
+                payload = await self._reader.readexactly(size_bytes)
+                await self._reader.readexactly(1)
         except TimeoutError:
             raise LinkLost(f"it has not answered for {SILENCE_S:.0f} s") from None
         except (asyncio.IncompleteReadError, OSError):
@@ -213,8 +215,9 @@ class Link:
 
     async def _send_data(self, number: int, stream: _Stream, reader: asyncio.StreamReader) -> None:
         uncompressed_bytes = 0
+        piece_bytes = _TRIAL_BYTES
         with contextlib.suppress(OSError):
-            while data := await reader.read(min(_MAX_DATA_BYTES, stream.credit_bytes)):
+            while data := await reader.read(min(piece_bytes, stream.credit_bytes)):
                 self._before_data()
                 if uncompressed_bytes > 0:
                     self.send(Kind.DATA, data, number)
@@ -222,8 +225,9 @@ class Link:
                 else:
                     compressed = self._compressor.compress(data) + self._compressor.flush(zlib.Z_SYNC_FLUSH)
                     self.send(Kind.COMPRESSED, compressed, number)
-                    if len(compressed) > _MAX_DATA_BYTES // 2:
+                    if len(compressed) > _TRIAL_BYTES // 2:
                         uncompressed_bytes = _UNCOMPRESSED_BYTES
+                piece_bytes = _MAX_DATA_BYTES if uncompressed_bytes > 0 else _TRIAL_BYTES
                 stream.credit_bytes -= len(data)
                 await self._writer.drain()
                 while not stream.credit_bytes:
