@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Container, Iterable
-from typing import ParamSpec, TypeVar
+from typing import Final, ParamSpec, TypeVar
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
-from swarm.content.frames import CompressedBlock
+from rendezvous.store.recent_blocks import RecentBlocks
+from swarm.content.frames import CompressedBlock, decompress
+from swarm.errors import MalformedInput
 from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity, FileStore
 
 __all__ = ["DirectoryStore"]
+
+#: Smaller frames are mostly pages, which are seldom read at once.
+_MIN_RECENT_BYTES: Final = 128 * 1024
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -23,17 +28,28 @@ class PackedStore(RootStore):
     def __init__(self, blocks: FileStore, *, inline: Inline = nothing_inline) -> None:
         super().__init__(inline=inline)
         self._blocks = blocks
+        self._recent = RecentBlocks()
 
     async def _run(self, function: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
         return await asyncio.to_thread(function, *args, **kwargs)
 
+    async def get_unverified(self, cid: Cid) -> bytes | None:
+        block = await self._run(self._blocks.get_unverified, cid)
+        try:
+            return None if block is None else decompress(block.frame)
+        except MalformedInput:
+            return None
+
     async def delete(self, cid: Cid) -> bool:
+        self._recent.take(cid)
         return await self._run(self._blocks.delete, cid)
 
     async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
+        self._recent.clear()
         return await self._run(self._blocks.collect, keep, min_age_s=min_age_s)
 
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
+        self._recent.clear()
         return await self._run(self._blocks.sweep, live, used_before=self._blocks.clock() - min_age_s)
 
     async def compact(self) -> int:
@@ -48,13 +64,23 @@ class PackedStore(RootStore):
             self._blocks.put_compressed(blocks)
             return {block.cid: block.size_bytes for block in blocks}
 
-        return await self._run(verify_and_store)
+        sizes = await self._run(verify_and_store)
+        for cid, frame in frames:
+            if len(frame) >= _MIN_RECENT_BYTES:
+                self._recent.add(cid, frame)
+        return sizes
 
     async def _put_verified(self, blocks: Collection[CompressedBlock]) -> None:
         await self._run(self._blocks.put_compressed, blocks)
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
-        return await self._run(self._blocks.get_many, cids)
+        frames = {cid: frame for cid in cids if (frame := self._recent.take(cid)) is not None}
+
+        def read() -> dict[Cid, bytes]:
+            blocks = {cid: decompress(frame) for cid, frame in frames.items()}
+            return blocks | self._blocks.get_many([cid for cid in cids if cid not in frames])
+
+        return await self._run(read)
 
     async def _missing(self, contents: Collection[Content]) -> list[Cid]:
         return await self._run(self._blocks.missing_of, contents)

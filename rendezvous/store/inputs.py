@@ -6,23 +6,28 @@ the block, so all roots share it and an owner's repeated uploads are stored once
 
 Blocks are recorded in the ledger before they are stored. A garbage collection that misses the record then spares the
 block for being recent.
+
+The jobs of a private root end with its process, so it keeps inputs only to save their next upload. An input that
+arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hmac
 from collections.abc import Collection
 from typing import Final
 
-from cachetools import Cache
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock, StoredBlock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
+from rendezvous.store.recent_blocks import RecentBlocks
 from rendezvous.store.space import has_room
+from rendezvous.store.transient import TransientBlocks
 from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
 from swarm.content.frames import CompressedBlock, wrap
 from swarm.errors import MalformedInput
@@ -35,27 +40,6 @@ __all__: list[str] = []
 _NONCE: Final = bytes(12)
 #: Checking for blocks in Kubo reads them, so this bounds the time and memory of one check.
 _CHECKED_BLOCKS: Final = 32
-#: A worker usually requests a call's arguments right after their upload.
-MAX_RECENT_BYTES: Final = 32 * LEAF_BYTES
-RECENT_S: Final = 10.0
-
-
-class _RecentBlocks:
-    """Stored blocks that are also kept in memory until their first read, which then needs no hashing or decryption.
-
-    The oldest blocks are needed first, so new ones do not displace them.
-    """
-
-    def __init__(self) -> None:
-        self._blocks: Cache[Cid, bytes] = Cache(MAX_RECENT_BYTES, getsizeof=len)
-
-    def add(self, stored: Cid, data: bytes) -> None:
-        if self._blocks.currsize + len(data) <= MAX_RECENT_BYTES:
-            self._blocks[stored] = data
-            asyncio.get_running_loop().call_later(RECENT_S, self.take, stored)
-
-    def take(self, stored: Cid) -> bytes | None:
-        return self._blocks.pop(stored, None)
 
 
 class InputStore:
@@ -63,13 +47,17 @@ class InputStore:
 
     Args:
         seed: The swarm's secret key.
+
+    Attributes:
+        transient: A private root's place for the inputs that it does not keep.
     """
 
     def __init__(self, ledger: Ledger, store: RootStore, seed: bytes) -> None:
         self._ledger = ledger
         self._store = store
         self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
-        self._recent = _RecentBlocks()
+        self._recent = RecentBlocks()
+        self.transient: TransientBlocks | None = None
 
     async def add(
         self, job: JobId, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
@@ -83,13 +71,14 @@ class InputStore:
         """
         if refusal := await self.check_space(job, sum(len(data) for _, data in blocks)):
             return refusal
-        sealed, children = await asyncio.to_thread(self._seal_all, owner, blocks)
-        stored = {cid: InputBlock(sealed[cid].cid, len(data)) for cid, data in blocks}
+        names, sealed, children = await asyncio.to_thread(self._prepare, owner, input_cid, blocks)
+        stored = {cid: InputBlock(names[cid], len(data)) for cid, data in blocks}
         refusal = await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored, children=children))
         if refusal is None:
-            await self._store.put_verified(sealed.values())
+            if sealed:
+                await self._store.put_verified(sealed)
             for cid, data in blocks:
-                self._recent.add(sealed[cid].cid, data)
+                self._recent.add(names[cid], data)
         return refusal
 
     async def reuse(self, job: JobId, owner: str, input_cid: Cid, cids: Collection[Cid]) -> list[Cid] | Refusal:
@@ -128,12 +117,19 @@ class InputStore:
         """Return a decrypted block, or None if the store has lost it."""
         if (recent := self._recent.take(block.stored)) is not None:
             return recent
+        if self.transient is not None and block.stored in self.transient:
+            return await asyncio.to_thread(self.transient.read, block.stored)
+        if (data := self._unseal(cid, block, await self._store.get_unverified(block.stored))) is not None:
+            return data  # decryption has authenticated it
         return self._unseal(cid, block, await self._store.get(block.stored))
 
     async def read_small(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, bytes | None]:
         """Return those of a job's small inputs that can be read without waiting for another server."""
         blocks = await self._ledger.read(lambda reader: reader.find_small_inputs(job, cids, max_bytes), brief=True)
         found = {cid: self._recent.take(block.stored) for cid, block in blocks.items()}
+        for cid, block in blocks.items():
+            if found[cid] is None and self.transient is not None and block.stored in self.transient:
+                found[cid] = self.transient.read(block.stored)  # it is too small to be worth a thread
         missing = {block.stored: cid for cid, block in blocks.items() if found[cid] is None}
         if missing and self._store.is_local:
             sealed = await self._store.get_many(missing)
@@ -144,27 +140,42 @@ class InputStore:
         if sealed is None:
             return None
         try:
-            return self._build_cipher(block.owner, cid).decrypt(_NONCE, sealed, None)
+            return ChaCha20Poly1305(self._derive_key(block.owner, cid)).decrypt(_NONCE, sealed, None)
         except InvalidTag:  # the ledger was copied to a root with another key
             return None
 
-    def _seal_all(
-        self, owner: str, blocks: Collection[tuple[Cid, bytes]]
-    ) -> tuple[dict[Cid, CompressedBlock], frozenset[Cid]]:
-        """Return each block's encrypted form, and the CIDs that the blocks link to."""
-        sealed = {}
-        children: set[Cid] = set()
-        for cid, data in blocks:
-            verify_block(cid, data)
-            if len(data) > LEAF_BYTES:
-                raise MalformedInput(f"the block {cid} has more than {LEAF_BYTES} bytes")
-            linked = links(cid, data)
-            if sum(link.size_bytes for link in linked) > MAX_INPUT_BYTES:
-                raise MalformedInput(f"the input has more than {MAX_INPUT_BYTES} bytes")
-            children.update(link.cid for link in linked)
-            encrypted = self._build_cipher(owner, cid).encrypt(_NONCE, data, None)
-            sealed[cid] = CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
-        return sealed, frozenset(children)
+    def _prepare(
+        self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
+    ) -> tuple[dict[Cid, Cid], list[CompressedBlock], frozenset[Cid]]:
+        """Return each block's stored name, the encrypted blocks for the store, and the CIDs that the blocks link to."""
+        children = _verify_blocks(blocks)
+        cids = {cid for cid, _ in blocks}
+        is_whole = input_cid is None or cids >= {input_cid, *children}
+        if self.transient is not None and is_whole:
+            names = {cid: raw_cid(self._derive_key(owner, cid)) for cid in cids}  # no block in the store has these
+            with contextlib.suppress(OSError):  # the store can free space, and explains a full disk
+                self.transient.add({names[cid]: data for cid, data in blocks})
+                return names, [], children
+        sealed = {cid: self._seal(owner, cid, data) for cid, data in blocks}
+        return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
 
-    def _build_cipher(self, owner: str, cid: Cid) -> ChaCha20Poly1305:
-        return ChaCha20Poly1305(hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256"))
+    def _seal(self, owner: str, cid: Cid, data: bytes) -> CompressedBlock:
+        encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
+        return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
+
+    def _derive_key(self, owner: str, cid: Cid) -> bytes:
+        return hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256")
+
+
+def _verify_blocks(blocks: Collection[tuple[Cid, bytes]]) -> frozenset[Cid]:
+    """Verify the blocks of an input, and return the CIDs that they link to."""
+    children: set[Cid] = set()
+    for cid, data in blocks:
+        verify_block(cid, data)
+        if len(data) > LEAF_BYTES:
+            raise MalformedInput(f"the block {cid} has more than {LEAF_BYTES} bytes")
+        linked = links(cid, data)
+        if sum(link.size_bytes for link in linked) > MAX_INPUT_BYTES:
+            raise MalformedInput(f"the input has more than {MAX_INPUT_BYTES} bytes")
+        children.update(link.cid for link in linked)
+    return frozenset(children)

@@ -110,6 +110,10 @@ class RootStore(ABC):
         """Return one block, or None if it is missing. See ``get_many``."""
         return (await self.get_many([cid], recover=recover)).get(cid)
 
+    async def get_unverified(self, cid: Cid) -> bytes | None:
+        """Return a block that may be damaged. If it is missing or fails the caller's own check, use ``get``."""
+        return await self.get(cid)
+
     async def read(self, cid: Cid, max_bytes: int, *, recover: bool = False) -> bytes | None:
         """Read a file by its root CID. Return None if any block is missing. See ``get_many`` for recovery.
 

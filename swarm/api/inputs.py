@@ -29,6 +29,8 @@ __all__: list[str] = []
 
 #: A request may have 4 MiB, which must leave room for the nodes that link the leaves.
 LEAVES_PER_REQUEST: Final = 3
+#: An input of up to this size fits in one request with its only node.
+_MAX_WHOLE_BYTES: Final = 4 * LEAF_BYTES - 1024
 
 
 @attrs.frozen
@@ -122,10 +124,12 @@ def _upload(connection: Connection, job: JobId, source: _Source, layout: _Layout
 
     try:
         missing = list(layout.leaves)
-        if len(missing) > LEAVES_PER_REQUEST:  # otherwise, asking costs as much as sending
+        if layout.size_bytes <= _MAX_WHOLE_BYTES or len(missing) <= LEAVES_PER_REQUEST:  # asking would save little
+            upload_blocks(connection, job, layout.root, [*map(read_leaf, missing), *layout.nodes])
+        else:
             missing = reuse_blocks(connection, job, layout.root, dict.fromkeys(missing, LEAF_BYTES))
-        for blocks in _group_blocks(missing, read_leaf, layout.nodes):
-            upload_blocks(connection, job, layout.root, blocks)
+            for blocks in _group_blocks(missing, read_leaf, layout.nodes):
+                upload_blocks(connection, job, layout.root, blocks)
     except ApiError as exc:
         if exc.status in UNSUPPORTED_STATUSES:
             connection.send("GET", f"/v1/jobs/{job}")  # raises if it is the job that does not exist

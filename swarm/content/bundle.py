@@ -23,11 +23,11 @@ BUNDLE_HEADER: Final = "Accept-Post"
 #: Neither JSON nor a CAR starts with a NUL.
 BUNDLE_PREFIX: Final = b"\0ZB1"
 
-#: Senders split bundles at this compressed size. It fits three whole leaves, which then share a request and a sync.
-SPLIT_BYTES: Final = 3200 * 1024
 MAX_BUNDLE_BYTES: Final = 4 * 1024 * 1024
 MAX_DECOMPRESSED_BYTES: Final = 16 * 1024 * 1024
 MAX_BLOCKS: Final = 4_096
+#: More than a block's CID, its MessagePack headers and the bundle's prefix take.
+_ENTRY_BYTES: Final = 80
 
 _DECODER: Final = msgspec.msgpack.Decoder(Annotated[list[tuple[Cid, bytes]], msgspec.Meta(max_length=MAX_BLOCKS)])
 
@@ -40,13 +40,16 @@ def encode_bundles(blocks: Iterable[CompressedBlock]) -> Iterator[bytes]:
 def group_blocks(blocks: Iterable[CompressedBlock]) -> Iterator[list[CompressedBlock]]:
     """Divide blocks among as many bundles as the limits require."""
     group: list[CompressedBlock] = []
-    frame_bytes = size_bytes = 0
+    body_bytes = size_bytes = 0
     for block in blocks:
-        frame_bytes += len(block.frame)
+        body_bytes += _ENTRY_BYTES + len(block.frame)
         size_bytes += block.size_bytes
-        if group and (frame_bytes > SPLIT_BYTES or size_bytes > MAX_DECOMPRESSED_BYTES or len(group) == MAX_BLOCKS):
+        is_full = body_bytes > MAX_BUNDLE_BYTES or size_bytes > MAX_DECOMPRESSED_BYTES or len(group) == MAX_BLOCKS
+        if group and is_full:
             yield group
-            group, frame_bytes, size_bytes = [], len(block.frame), block.size_bytes
+            group = []
+            body_bytes = _ENTRY_BYTES + len(block.frame)
+            size_bytes = block.size_bytes
         group.append(block)
     if group:
         yield group

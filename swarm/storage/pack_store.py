@@ -20,7 +20,7 @@ from typing import Final
 import structlog
 
 from swarm.content.cid import MAX_BLOCK_BYTES, verify_block
-from swarm.content.frames import CompressedBlock, compress, decompress
+from swarm.content.frames import CompressedBlock, compress, declared_size, decompress
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Cid
 from swarm.storage.pack_index import PAGE_ROWS, PackIndex, PackRow, batched
@@ -119,6 +119,14 @@ class PackStore:
     def get_compressed(self, cids: Collection[Cid]) -> dict[Cid, CompressedBlock]:
         """Read and verify blocks like ``get_many``, but return their frames."""
         return {cid: CompressedBlock(cid, len(data), frame) for cid, frame, data in self._read(cids)}
+
+    def get_unverified(self, cid: Cid) -> CompressedBlock | None:
+        """Return a block that may be damaged. If it is missing or fails its receiver's check, use ``get_many``."""
+        frame = dict(_read_frames(self._packs, self._index.locate([cid]))).get(cid)
+        try:
+            return None if frame is None else CompressedBlock(cid, declared_size(frame), frame)
+        except MalformedInput:
+            return None
 
     def sizes(self, cids: Collection[Cid], *, stamp: bool = False) -> dict[Cid, int]:
         """Return the uncompressed sizes of the blocks that exist. With ``stamp``, also refresh their timestamps."""

@@ -221,7 +221,8 @@ class BlockSender:
     ) -> bool:
         if self._send_bundle is None:
             return False
-        blocks = (block for record in records for block in self._read(record, lost))
+        # The root verifies every block, so only an attempt that follows a failure looks for damage on this disk.
+        blocks = (block for record in records for block in self._read(record, lost, verify=not via_session))
         groups = group_blocks(block for block in blocks if block.cid not in delivered)
         if all(record.is_self_contained for record in records):
             listed = [*groups]
@@ -268,7 +269,7 @@ class BlockSender:
     def _decompress(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
         return ((block.cid, decompress(block.frame)) for record in records for block in self._read(record, lost))
 
-    def _read(self, record: JournalRecord, lost: dict[Key, str]) -> Iterator[CompressedBlock]:
+    def _read(self, record: JournalRecord, lost: dict[Key, str], *, verify: bool = True) -> Iterator[CompressedBlock]:
         """Yield a result's blocks. If one is missing, record the error in ``lost`` and stop.
 
         This reads from disk unless the record is self-contained.
@@ -278,7 +279,7 @@ class BlockSender:
         try:
             for ref in () if record.is_self_contained else decode_manifest(body).new_content_refs():
                 if not any(block.cid == ref.cid for block in record.blocks):
-                    yield from self._storage.read_compressed(ref.cid)
+                    yield from self._storage.read_compressed(ref.cid, verify_leaves=verify)
         except ContentLostError as exc:
             lost[record.key] = str(exc)
         else:

@@ -250,7 +250,7 @@ class Storage:
         """Yield the blocks of ``read_compressed``, decompressed."""
         return ((block.cid, decompress(block.frame)) for block in self.read_compressed(root))
 
-    def read_compressed(self, root: Cid) -> Iterator[CompressedBlock]:
+    def read_compressed(self, root: Cid, *, verify_leaves: bool = True) -> Iterator[CompressedBlock]:
         """Yield all stored blocks under a CID, starting with the root block. Call this from a thread.
 
         Raises:
@@ -258,7 +258,8 @@ class Storage:
         """
         walk = MissingWalk(root)
         while (wanted := walk.wanted) is not None:
-            block = self._blocks.get_compressed([wanted]).get(wanted)
+            block = None if verify_leaves or walk.needs_bytes else self._blocks.get_unverified(wanted)
+            block = block or self._blocks.get_compressed([wanted]).get(wanted)
             if block is None:
                 raise ContentLostError(f"block {wanted} of {root} is no longer in the store")
             yield block

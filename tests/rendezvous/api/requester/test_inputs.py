@@ -18,6 +18,7 @@ import trio
 
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
+from rendezvous.store.transient import open_transient
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.content.calls import PARTS_LABEL, ArgumentPart, Call, link_parts
@@ -317,3 +318,27 @@ async def test_worker_opens_an_input_only_for_the_job_that_uploaded_it(tmp_path:
             await asyncio.to_thread(
                 trio.run, run_with_worker, api.url, tmp_path / "worker", {"read": ReadInput()}, request
             )
+
+
+async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(tmp_path: Path) -> None:
+    async def check_readable(data: bytes, number: int) -> None:
+        job = await open_job(carol)
+        ref = await upload(carol, job, data)
+        path = f"/v1/tasks/{await submit(carol, job, build_task(ref, number))}/inputs/{ref.cid}/blocks"
+        worker = await api.worker(f"worker-{number}")
+        assert (await worker.get(f"{path}/{LEAF}")).code == "invalid_assignee"
+        await worker.poll(want=1)
+        for cid, block in [*build(data).blocks.items()] * 2:  # from memory, and then from the disk
+            assert (await worker.get(f"{path}/{cid}")).body == block
+
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        with open_transient(tmp_path) as api.server.inputs.transient:
+            await check_readable(DATA[:4_000_000], 0)
+            assert await api.server.store.get_many(list_stored(api)) == {}
+            damaged = b"".join(encode_car([(LEAF, b"other data")]))
+            assert (await carol.post(f"/v1/jobs/{await open_job(carol)}/small-inputs", damaged)).code == "bad_request"
+        assert not (tmp_path / "transient.partial").exists()
+        with open_transient(tmp_path) as api.server.inputs.transient:
+            await check_readable(DATA, 1)  # the ledger still lists its first leaves
+        assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)

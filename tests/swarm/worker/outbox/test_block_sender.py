@@ -1,16 +1,21 @@
 """Tests for the choice between the IPFS API and bundles."""
 
 import random
+from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import trio
 from trio.testing import MockClock
 
 from swarm.content.bundle import read_bundle
+from swarm.content.frames import CompressedBlock
+from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
+from swarm.storage.blocks import BlockStore
 from swarm.testing import MemoryIpfs
 from swarm.worker.outbox.block_sender import BlockSender, upload_all
 from swarm.worker.outbox.records import JournalRecord, State
-from swarm.worker.outbox.storage import compress_file
+from swarm.worker.outbox.storage import Storage, compress_file
 
 
 async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: MockClock) -> None:
@@ -48,4 +53,37 @@ async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: Mo
 
     assert bundled == [first, second]
     assert list(ipfs.blocks) == [third]
+    assert holds == []
+
+
+async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async def send_bundle(bundle: bytes, **_: bool) -> bool:
+        return all(CompressedBlock.from_frame(cid, frame) for cid, frame in read_bundle(bundle))
+
+    holds: list[str] = []
+    data = random.Random(0).randbytes(600_000)
+    with closing(BlockStore(tmp_path, max_bytes=None, sync=False)) as blocks:
+        storage = Storage(blocks, owed=list)
+        outcome = UrlOutcome(url="", records=await storage.store(1, data), record_count=1)
+        manifest = Manifest(
+            task="0192f0c1-0000-7000-8000-000000000000", worker="0x" + "1" * 40, kind="noop", outcomes=(outcome,)
+        )
+        record = JournalRecord(
+            task=manifest.task, fence=1, state=State.STORED, manifest=encode_manifest(manifest), size_bytes=len(data)
+        )
+        sender = BlockSender(
+            storage,
+            open_uploader=MemoryIpfs,
+            send_blocks=upload_all,
+            send_bundle=send_bundle,
+            hold=holds.append,
+            resume=holds.remove,
+            rng=random.Random(0),
+        )
+        assert await sender.send([record]) == {}
+        (pack,) = tmp_path.glob("packs/*")
+        pack.write_bytes(pack.read_bytes().replace(data[:16], bytes(16)))
+        assert list(await sender.send([record])) == [record.key]
     assert holds == []
