@@ -46,11 +46,14 @@ _IN_MESSAGE: Final = (
 MASK: Final = "***"
 
 #: Each begins with a literal, which makes the search fast. Code that only mentions a PEM header does not match.
-_PRIVATE_KEYS: Final = (
-    compile_lazily(rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"),
-    compile_lazily(rb"Private-Lines: \d"),  # PuTTY
-    compile_lazily(rb"AGE-SECRET-KEY-1[A-Z0-9]{58}"),
-)
+#: Each pattern follows its literal start, which is found twice as fast.
+_PRIVATE_KEYS: Final = {
+    b"PRIVATE KEY": compile_lazily(
+        rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"
+    ),
+    b"Private-Lines: ": compile_lazily(rb"Private-Lines: \d"),  # PuTTY
+    b"AGE-SECRET-KEY-1": compile_lazily(rb"AGE-SECRET-KEY-1[A-Z0-9]{58}"),
+}
 _KEY_NAME: Final = compile_lazily(r"(?i).+\.(env|jks|kdbx|key|p12|pem|pfx|ppk)|id_(dsa|ecdsa|ed25519|rsa)")
 _CREDENTIAL_NAME: Final = compile_lazily(
     r"(?i)\.env(rc|[._-](?!dist|example|sample|template).+)?|[._]netrc|\.(git-credentials|htpasswd|my\.cnf|npmrc"
@@ -90,7 +93,7 @@ def is_secret_variable(name: str, value: str) -> bool:
 
 
 def has_private_key(data: bytes) -> bool:
-    return any(pattern.search(data) for pattern in _PRIVATE_KEYS)
+    return any(start in data and pattern.search(data) for start, pattern in _PRIVATE_KEYS.items())
 
 
 def is_credential_name(name: str) -> bool:

@@ -97,6 +97,7 @@ class Changes:
         refused: The reason for each path that a worker may not change.
         not_deleted: The files that stay, because an output does not arrive.
         replaced: The files whose replaced or deleted versions no call had written.
+        digests: The digest of each file that ``apply`` has written as a whole.
         doubts: A path for each doubt. ``find_conflict`` finds all but ``ACCESS``.
 
     Raises:
@@ -117,6 +118,7 @@ class Changes:
         self.refused: Final[dict[str, str]] = {}
         self.not_deleted: Final[list[str]] = []
         self.replaced: Final[list[str]] = []
+        self.digests: Final[dict[str, bytes]] = {}
         self.doubts: Final[dict[Doubt, str]] = {}
         self._layout: Final = layout
         self._is_added: Final = bool(layout.offered)
@@ -197,6 +199,8 @@ class Changes:
         for path in self._deleted:
             self._written.pop(path, None)
         for file in files:
+            if file.digest is not None:
+                self.digests[file.path] = file.digest
             if (file.digest is not None or file.path in from_calls) and (present := find_entry(file.path)):
                 self._written[file.path] = Written(present.entry, file.digest)
 

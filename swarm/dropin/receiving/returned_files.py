@@ -219,7 +219,7 @@ class Returned:
             )
             if not is_repeated:
                 changes.check()
-            with author.history.record_changes(author.call, changes.allowed) as needed:
+            with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
                 changes.apply(needed, functools.partial(author.history.confirm_append, author.call))
             summary.add(Section.REFUSED, changes.refused)
             for reason in _REMEDIES.keys() & changes.refused.values():

@@ -23,8 +23,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Final, NamedTuple
 
 import attrs
+import msgspec
 
-from swarm.content.file_archive import Action, Stored, digest_pieces, read_file
+from swarm.content.file_archive import Action, Entry, Stored, digest_pieces, read_file
 from swarm.content.file_uses import COMMAND_KEY, Use, list_covering_keys
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import DIRECTORY, Stamp
@@ -33,6 +34,7 @@ from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.records import (
     ABSENT,
+    MAX_DIGESTED_BYTES,
     NOT_A_FILE,
     OUTSIDE,
     PROGRAM,
@@ -214,8 +216,13 @@ class History:
         self._save(events)
 
     @contextlib.contextmanager
-    def record_changes(self, call: int, changes: Sequence[Stored]) -> Iterator[list[Stored]]:
-        """Record a call's changes around their application, and yield all but the appends that are already there."""
+    def record_changes(
+        self, call: int, changes: Sequence[Stored], digests: Mapping[str, bytes] = {}
+    ) -> Iterator[list[Stored]]:
+        """Record a call's changes around their application, and yield all but the appends that are already there.
+
+        The files that the application adds to ``digests`` are not read again.
+        """
         needed = [change for change in changes if not self._claim_append(call, change)]
         events = []
         for entry in (change.entry for change in needed):
@@ -234,7 +241,7 @@ class History:
         finally:
             events = []
             for entry in (change.entry for change in changes):
-                identity = identify(entry.raw_path, math.inf if entry.action is Action.APPEND else 0)
+                identity = _identify_written(entry, digests.get(entry.path))
                 events.append(self._create(entry.raw_path, OUTSIDE if entry.path == saved else call, identity))
             self._save(events)
 
@@ -545,3 +552,12 @@ def _identify_stamp(stamp: Stamp | None) -> Identity:
     if stamp is DIRECTORY:
         return NOT_A_FILE
     return Identity(stamp.size_bytes, stamp.modified_ns, stamp.changed_ns, mode=stamp.mode, inode=stamp.inode)
+
+
+def _identify_written(entry: Entry, digest: bytes | None) -> Identity:
+    identity = identify(entry.raw_path, math.inf)
+    if entry.action is Action.APPEND:
+        return identity
+    if digest is not None and identity.size_bytes == entry.size_bytes <= MAX_DIGESTED_BYTES:
+        return msgspec.structs.replace(identity, digest=digest)
+    return identify(entry.raw_path, 0)
