@@ -46,6 +46,7 @@ class Broker:
         self._numbers: Final = itertools.count(1)
         self._open_jobs: Final[dict[JobId, Client]] = {}
         self._progress: Final = Progress()
+        self._spare_threads: Final = threading.Semaphore(0)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(connections, name)
@@ -78,8 +79,13 @@ class Broker:
             client.close()
 
     def _accept(self, listener: socket.socket) -> None:
+        """Serve one connection after another. A request may take long, so another thread must be accepting."""
         while True:
-            threading.Thread(target=self._serve, args=(listener.accept()[0],), daemon=True).start()
+            connection, _ = listener.accept()
+            if not self._spare_threads.acquire(blocking=False):
+                threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
+            self._serve(connection)
+            self._spare_threads.release()
 
     def _serve(self, connection: socket.socket) -> None:
         with connection, connection.makefile("rb") as file, contextlib.suppress(OSError):  # the program has hung up

@@ -9,11 +9,11 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
-import io
 import pickle
 import socket
 from collections.abc import Generator, Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final, Self
 
 import msgspec
@@ -97,9 +97,11 @@ class Proxy:
 
 
 def send(connection: socket.socket, message: object) -> None:
-    buffer = io.BytesIO()
-    _Pickler(buffer, pickle.HIGHEST_PROTOCOL).dump(message)
-    connection.sendall(buffer.getvalue())
+    """Send a message, or nothing if it cannot be pickled. Its large strings of bytes are not copied."""
+    pieces: list[bytes] = []
+    _Pickler(SimpleNamespace(write=pieces.append), pickle.HIGHEST_PROTOCOL).dump(message)
+    for piece in pieces:
+        connection.sendall(piece)
 
 
 def _shut_down(connection: socket.socket) -> None:
