@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from swarm.content.manifest import ResponseHead
+from swarm.formatting.patterns import compile_lazily
 from swarm.urls.canonical import BASIC_AUTHENTICATION
 from swarm.wire import RequestOptions
 
@@ -35,30 +36,32 @@ _LOG_IN: Final = (
     r"(?:(?:log|sign)[ _-]?[io]n|anmeld(?:en|ung)|connexion|se[ -]connecter|iniciar[ -]sesi[oó]n|accedi|entrar|inloggen"
     r"|logowanie|вход|войти|ログイン|登录|로그인)"
 )
-_LOGIN_URL: Final = re.compile(rf"[/=:](?:wp-|user)?{_LOG_IN}(?:\.\w+)?/?(?:$|[?&;])", re.IGNORECASE)
+_LOGIN_URL: Final = compile_lazily(rf"[/=:](?:wp-|user)?{_LOG_IN}(?:\.\w+)?/?(?:$|[?&;])", re.IGNORECASE)
 #: Matches "Please sign in" and "Log in | Shop", but not "How to log in" or "Login problems".
-_LOGIN_HEADING: Final = re.compile(
+_LOGIN_HEADING: Final = compile_lazily(
     rf"(?:^|[^\w\s] )(?:\w+ )?(?:{_LOG_IN}|session expired)(?:$| ?[^\w\s]| (?:to|required|again)\b)", re.IGNORECASE
 )
 #: Matches a heading that only denies access. It must be the whole heading, unlike "Fixing permission denied errors".
-_DENIAL_HEADING: Final = re.compile(
+_DENIAL_HEADING: Final = compile_lazily(
     r"(?:40[13]\W*)?(?:(?:access|permission) denied|forbidden|(?:not |un)authori[sz]ed|(?:zugang|zugriff) verweigert"
     r"|(?:accès|autorisation) refusée?|(?:acceso|permiso) denegado|accesso negato|acesso negado|permissão negada"
     r"|toegang geweigerd|brak dostępu|доступ запрещ[её]н|アクセスが拒否されました|拒绝(?:访问|授权)|권한 거절)\W*"
 )
-_INPUT: Final = re.compile(rb"<input\b[^<>]*")
-_IS_PASSWORD: Final = re.compile(rb"""\stype\s*=\s*["']?password\b""")
-_HEADING: Final = re.compile(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTALL)
-_FORM: Final = re.compile(r"<form\b.*?(?:</form>|\Z)", re.DOTALL)
-_BOILERPLATE: Final = re.compile(r"<(script|style|svg|template|nav|aside|dialog|footer)\b.*?(?:</\1>|\Z)", re.DOTALL)
-_TAG: Final = re.compile(r"<[^<>]*>")
+_INPUT: Final = compile_lazily(rb"<input\b[^<>]*")
+_IS_PASSWORD: Final = compile_lazily(rb"""\stype\s*=\s*["']?password\b""")
+_HEADING: Final = compile_lazily(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTALL)
+_FORM: Final = compile_lazily(r"<form\b.*?(?:</form>|\Z)", re.DOTALL)
+_BOILERPLATE: Final = compile_lazily(
+    r"<(script|style|svg|template|nav|aside|dialog|footer)\b.*?(?:</\1>|\Z)", re.DOTALL
+)
+_TAG: Final = compile_lazily(r"<[^<>]*>")
 #: The detail of an outcome whose page has a login form although the request had credentials.
 SHOWS_LOGIN_FORM: Final = "shows a login form"
 #: Suffix of the request digest in a task's spec if the request has no credentials. It outlives the request's secrets.
 ANONYMOUS: Final = "-anonymous"
-_HARMLESS_HEADER: Final = re.compile(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
-_BASIC_CHALLENGE: Final = re.compile(r"^www-authenticate:.*\bbasic\b", re.IGNORECASE | re.MULTILINE)
-_PERMANENT_REDIRECT: Final = re.compile(r"\S+ 30[18]\b")
+_HARMLESS_HEADER: Final = compile_lazily(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
+_BASIC_CHALLENGE: Final = compile_lazily(r"^www-authenticate:.*\bbasic\b", re.IGNORECASE | re.MULTILINE)
+_PERMANENT_REDIRECT: Final = compile_lazily(r"\S+ 30[18]\b")
 
 
 def has_login_form(body: bytes) -> bool:

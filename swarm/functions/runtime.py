@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import importlib.util
+import os
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +15,24 @@ COMPILED_MODULES: Final = ("msgspec", "orjson")
 
 
 def list_compiled_requirements() -> list[str]:
+    import importlib.metadata  # it is slow to import, and rarely needed
+
     return [f"{name}=={importlib.metadata.version(name)}" for name in COMPILED_MODULES]
+
+
+def list_project_files() -> dict[str, os.DirEntry[str]]:
+    """Return the files of ``swarm`` that a worker for functions needs, in the order of their relative paths."""
+    files = {}
+    pending = [("swarm", str(locate_module("swarm")))]
+    while pending:
+        parent, directory = pending.pop()
+        for entry in list(os.scandir(directory)):
+            name = f"{parent}/{entry.name}"
+            if entry.is_file():
+                files[name] = entry
+            elif entry.is_dir() and entry.name != "__pycache__" and name != "swarm/crawler":
+                pending.append((name, entry.path))
+    return dict(sorted(files.items()))
 
 
 def locate_module(module: str) -> Path:

@@ -119,8 +119,14 @@ def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
         scratch_bytes=(limits.memory_bytes or 0) // 2,
     )
     cache_runtime()
-    sandbox.check()
-    return sandbox.add_overlay()
+    if settings.agent is None:
+        sandbox.check()
+        return sandbox.add_overlay()
+    # A program is waiting. Its hub has tested bubblewrap, and an overlay that works shows that Python starts there.
+    sandbox = sandbox.add_overlay()
+    if not sandbox.has_overlay:
+        sandbox.check()
+    return sandbox
 
 
 def _resolve_grant(grant: str) -> str:

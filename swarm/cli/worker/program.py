@@ -180,6 +180,8 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
     import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start")
+    if settings.runs_sent_code:
+        import_lean("swarm.worker.code.executor")  # preload while waiting for the link
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen

@@ -58,6 +58,7 @@ from swarm.worker.code.pythons import (
 )
 from swarm.worker.code.reuse import link_packages, move_into
 from swarm.worker.inputs.cache import InputCache, Workspace
+from swarm.worker.inputs.trees import forget_size, record_size
 from swarm.worker.preparations import Preparations, Progress
 
 __all__: list[str] = []
@@ -355,6 +356,7 @@ class Environments:
             await trio.to_thread.run_sync(move_into, linked, venv)
             await trio.to_thread.run_sync(delete_tree, linked)
         (workspace.path / _MARKER_FILE).write_text(uuid.uuid4().hex)
+        await trio.to_thread.run_sync(record_size, workspace.path)
         await trio.to_thread.run_sync(record_files, workspace.path)
         took_s = round(trio.current_time() - started_at, 1)
         log.info("environment_built", took_s=took_s, reused=len(plan.requirements) - len(installed))
@@ -415,11 +417,13 @@ class Environments:
             is_large = self._cache.measure_entries([downloads.path.name]) > MAX_DOWNLOADS_SHARE * self._cache.max_bytes
             if is_large or await trio.to_thread.run_sync(has_lost_files, downloads.path):  # uv would not notice
                 await downloads.clear()
+            forget_size(downloads.path)
             try:
                 exit_code, output = await self._run(command, downloads)
             except TaskFailed:
                 await downloads.clear()
                 raise
+            await trio.to_thread.run_sync(record_size, downloads.path)
             await trio.to_thread.run_sync(record_files, downloads.path)
         if exit_code:
             output = self._mask(output)

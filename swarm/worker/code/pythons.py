@@ -17,7 +17,7 @@ import msgspec
 import uv
 
 from swarm.content.environment import OWN_PYTHON, PYTHONS
-from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, locate_module
+from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_project_files, locate_module
 
 __all__: list[str] = []
 
@@ -108,4 +108,5 @@ def copy_pure_modules(directory: Path) -> None:
 @functools.cache
 def stamp_runtime() -> str:
     """Return a value that changes when the worker is upgraded."""
-    return str(max(path.stat().st_ctime_ns for path in (*locate_module("swarm").rglob("*.py"), *list_runtime())))
+    paths: list[os.PathLike[str]] = [*list_project_files().values(), *list_runtime()]
+    return str(max(os.stat(path).st_ctime_ns for path in paths))

@@ -40,7 +40,7 @@ from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot
-from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree
+from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree, recall_size
 
 __all__: list[str] = []
 
@@ -143,7 +143,7 @@ class InputCache:
         self._entries: OrderedDict[Cid, _Entry] = OrderedDict()
         for path in sorted(self._directory.glob("*/"), key=os.path.getmtime):
             if path.name.startswith(_WORKSPACE_PREFIX):
-                self._entries[path.name] = _Entry(path, measure_directory(path))
+                self._entries[path.name] = _Entry(path, recall_size(path))
             elif path.name.startswith("baf"):
                 stamp = _read_stamp(path / "data")
                 self._entries[path.name] = _Entry(path, stamp[1] if stamp else 0)

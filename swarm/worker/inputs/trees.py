@@ -15,6 +15,7 @@ from swarm.worker.inputs.snapshots import Snapshot
 
 __all__: list[str] = []
 
+_SIZE_FILE: Final = ".size"
 #: Checking this many members takes a few milliseconds, so it is done for every call.
 MAX_ALWAYS_CHECKED: Final = 1_000
 #: A larger tree is checked for at most this share of the time.
@@ -47,6 +48,26 @@ def measure_directory(directory: Path) -> int:
             with contextlib.suppress(OSError):  # a program may still be writing there
                 size_bytes += measure_member(os.lstat(os.path.join(parent, name)).st_size)
     return size_bytes
+
+
+def record_size(directory: Path) -> None:
+    """Save the size of a finished directory. Measuring large environments would delay each start of the worker."""
+    with contextlib.suppress(OSError):
+        (directory / _SIZE_FILE).write_text(str(measure_directory(directory)))
+
+
+def forget_size(directory: Path) -> None:
+    """Invalidate the saved size before a directory changes. The file stays, because a missing one counts as damage."""
+    with contextlib.suppress(FileNotFoundError):
+        os.truncate(directory / _SIZE_FILE, 0)
+
+
+def recall_size(directory: Path) -> int:
+    """Return a directory's saved size, or else measure it."""
+    try:
+        return int((directory / _SIZE_FILE).read_text())
+    except (OSError, ValueError):
+        return measure_directory(directory)
 
 
 class Tree:

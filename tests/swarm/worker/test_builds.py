@@ -18,7 +18,9 @@ from swarm.storage.blocks import BlockStore
 from swarm.worker.code.commands import Commands
 from swarm.worker.code.environments import FAILURE_TTL_S, Environments
 from swarm.worker.code.pythons import BASE_PYTHON
+from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.service import open_cache
+from swarm.worker.inputs.trees import forget_size, record_size
 from swarm.worker.outbox.storage import Storage
 
 
@@ -65,6 +67,20 @@ async def test_python_is_downloaded_again_when_the_disk_has_room(cache, mock_clo
                 await environments.find_python(version)
         mock_clock.jump(FAILURE_TTL_S + 1)
         assert await environments.find_python(version) == BASE_PYTHON
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+async def test_a_restarted_worker_counts_its_workspaces(cache, is_finished):
+    async with cache.open_workspace("build") as workspace:
+        record_size(workspace.path)
+        forget_size(workspace.path)
+        (workspace.path / "file").write_bytes(bytes(600_000))
+        if is_finished:
+            record_size(workspace.path)
+
+    restarted = InputCache(workspace.path.parent, max_bytes=10**6, result_bytes=int, evict_results=pytest.fail)
+
+    assert 600_000 <= restarted.total_bytes < 700_000
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has CPU affinity")
