@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import os
-from typing import TYPE_CHECKING
+import ssl
+import threading
+from typing import TYPE_CHECKING, Any
 
 from swarm.net.certificates import trust_certificates
 from swarm.process.fast_import import import_lean
@@ -26,12 +27,16 @@ def import_aiohttp() -> None:
 
     Its default TLS context may then trust nobody, so every client must use ``open_session``.
     """
-    bundle = os.environ.get("SSL_CERT_FILE")
-    os.environ["SSL_CERT_FILE"] = os.devnull
+    load_paths = ssl.SSLContext.set_default_verify_paths
+    importer = threading.get_ident()
+
+    def load_in_other_threads(context: ssl.SSLContext) -> None:
+        if threading.get_ident() != importer:
+            load_paths(context)
+
+    context_class: Any = ssl.SSLContext
+    context_class.set_default_verify_paths = load_in_other_threads
     try:
         import_lean("aiohttp")
     finally:
-        if bundle is None:
-            del os.environ["SSL_CERT_FILE"]
-        else:
-            os.environ["SSL_CERT_FILE"] = bundle
+        context_class.set_default_verify_paths = load_paths

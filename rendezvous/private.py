@@ -1,6 +1,7 @@
 """The private root of a program that uses ``swarm python --on``. It runs in the process of that program's hub.
 
-This module connects to the places first, and imports the root while they answer.
+This module connects to the places first. It imports the root once a pool logs in or a host starts its worker, so a
+short program never loads it.
 """
 
 from __future__ import annotations
@@ -53,6 +54,7 @@ async def _run(program: Program) -> None:
     connections.cancel()
     await asyncio.wait([connections])
     stop.set()
+    root.is_needed.set()
     await serving
     delete_unneeded()
 
@@ -64,6 +66,7 @@ class _Root:
         self.result_key = secrets.token_hex()
         self.added_label = f"added:{secrets.token_hex(8)}"  # the ledger remembers the labels of earlier runs' workers
         self.added_workers: set[str] = set()
+        self.is_needed: Final = asyncio.Event()
         self._directory: Final = directory
         self._data = directory / "root"
         self._socket: Final = str(directory / "workers")
@@ -77,8 +80,10 @@ class _Root:
             with contextlib.suppress(OSError):  # the root then lasts only as long as the hub's directory
                 self._data = reservation.enter_context(reserve_directory(command)) or self._data
                 self.result_key = derive_result_key(self._data, command)
-            await asyncio.to_thread(_import_root)
-            if not stop.is_set():
+            await self.is_needed.wait()
+            if not ended.is_set():
+                await asyncio.to_thread(_import_root)
+            if not ended.is_set():
                 from rendezvous.private_root import AddedHosts, serve_hub
 
                 async with open_working_copy(self._data, hub.messages.say_once, ended) as data:
@@ -129,10 +134,12 @@ class _Root:
         return await (await self._get_api()).remove_worker(label)
 
     async def _get_api(self) -> HostsApi:
+        self.is_needed.set()
         return await asyncio.shield(self._api)
 
 
 def _import_root() -> None:
-    # import_aiohttp() would change SSL_CERT_FILE while the hub passes its variables to hosts and to uv.
-    import_lean("aiohttp")
+    from rendezvous.http_client import import_aiohttp
+
+    import_aiohttp()
     import_lean("structlog", KECCAK_BACKEND, "rendezvous.private_root")

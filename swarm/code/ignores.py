@@ -7,13 +7,14 @@ import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final
-
-from pathspec import GitIgnoreSpec
+from typing import TYPE_CHECKING, Final
 
 from swarm.functions.distributions import SITE_DIRECTORIES
+
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
 
 __all__: list[str] = []
 
@@ -33,7 +34,7 @@ class Ignores:
     def __init__(self, resources: contextlib.ExitStack) -> None:
         self._resources: Final = resources
         self._processes: Final[dict[tuple[Path, bool], subprocess.Popen[bytes]]] = {}
-        self._specs: Final[dict[Path, GitIgnoreSpec]] = {}
+        self._specs: Final[dict[Path, GitIgnoreSpec | None]] = {}
 
     def is_ignored(self, path: Path, root: Path) -> bool:
         """Return whether Git ignores a path, or would do so if the project at ``root`` were a repository."""
@@ -118,9 +119,11 @@ class Ignores:
             for file in (directory / ".git" / "info" / "exclude", directory / ".gitignore"):
                 if file.is_file():
                     lines += file.read_text(encoding="utf-8-sig", errors="replace").splitlines()
-            self._specs[directory] = GitIgnoreSpec.from_lines(filter(_is_valid_pattern, lines))
+            self._specs[directory] = _parse_patterns(filter(_is_valid_pattern, lines)) if lines else None
+        if (spec := self._specs[directory]) is None:
+            return None
         suffix = "/" if path.is_dir() else ""
-        return self._specs[directory].check_file(path.relative_to(directory).as_posix() + suffix).include
+        return spec.check_file(path.relative_to(directory).as_posix() + suffix).include
 
 
 def _list_parents(path: Path) -> Iterator[Path]:
@@ -131,10 +134,16 @@ def _list_parents(path: Path) -> Iterator[Path]:
             return
 
 
+def _parse_patterns(lines: Iterable[str]) -> GitIgnoreSpec:
+    from pathspec import GitIgnoreSpec  # it is slow to import, and Git itself usually answers
+
+    return GitIgnoreSpec.from_lines(lines)
+
+
 def _is_valid_pattern(line: str) -> bool:
     """Return False for a line that Git skips too, such as one that ends with a backslash."""
     try:
-        GitIgnoreSpec.from_lines([line])
+        _parse_patterns([line])
     except (ValueError, re.error):
         return False
     return True

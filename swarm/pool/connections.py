@@ -5,24 +5,30 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from swarm.api.connection import MAX_RETRY_DELAY_S
 from swarm.api.login import has_login as has_login  # noqa: PLC0414 -- pools ask this module
 from swarm.api.profile import read_profile, roots_path
 from swarm.client import Client
-from swarm.local import LocalClient, LocalSettings, open_local
-from swarm.local import describe_large_directory as describe_large_directory  # noqa: PLC0414
 from swarm.pool.log import POOL_LOG
+from swarm.process.lazy import lazy_function
+
+if TYPE_CHECKING:
+    from swarm.local import LocalClient
 
 __all__: list[str] = []
 
 #: The time between warnings while the root is unavailable.
 WARNING_INTERVAL_S: Final = 300.0
 
+describe_large_directory: Final = lazy_function("swarm.local:describe_large_directory")
+
 
 def open_local_client(environment: Mapping[str, str], processes: int = 0, labels: tuple[str, ...] = ()) -> LocalClient:
     """Join the local swarm. With processes, also start a worker for this program's calls."""
+    from swarm.local import LocalSettings, open_local  # a program with hosts or a login never needs it
+
     settings = LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes, crawl=False)
     return open_local(settings, environment)
 

@@ -150,7 +150,9 @@ def _is_private(path: str) -> bool:
 
 
 def _list_own_sources() -> Iterator[str]:
-    for module in list(sys.modules.values()):
+    for name, module in list(sys.modules.items()):
+        if name.startswith("swarm._private."):  # our copies of packages are outside of the usual directories
+            continue
         file = vars(module).get("__file__") if type(module) is type(sys) else None
         if isinstance(file, str) and not any(path in file for path in _LIBRARY_PATHS):
             yield file

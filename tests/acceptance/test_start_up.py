@@ -1,4 +1,4 @@
-"""A plain local crawl and a private root import nothing that only other features need."""
+"""A plain local crawl and the processes of ``swarm python`` import nothing that only other features need."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from tests.acceptance.harness import PROJECT, Scene, until
 from tests.patience import TEST_TIMEOUT_S
@@ -36,6 +38,15 @@ def test_plain_crawl_imports_no_slow_module(scene: Scene) -> None:
     assert sorted(imported & SLOW_MODULES) == []
 
 
-def test_private_root_does_not_import_trio() -> None:
-    program = "import sys, rendezvous.private_root; print('trio' in sys.modules)"
-    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "False\n"
+@pytest.mark.parametrize(
+    ("module", "unneeded"),
+    [
+        ("rendezvous.private", {"aiohttp", "packaging", "urllib.request"}),
+        ("rendezvous.private_root", {"trio"}),
+        ("swarm.dropin.launcher.broker", {"swarm.local"}),
+        ("swarm.dropin.sending.sender", {"pathspec"}),
+    ],
+)
+def test_a_process_of_swarm_python_imports_only_what_it_needs(module: str, unneeded: set[str]) -> None:
+    imported = subprocess.check_output([sys.executable, "-c", f"import sys, {module}; print(*sys.modules)"], text=True)
+    assert unneeded.intersection(imported.split()) == set()

@@ -18,6 +18,7 @@ In the hub, which ``rendezvous.private`` starts:
 - ``connection``: one run of a place's worker, and its interface to the root.
 - ``commands`` and ``shell``: the place's command, and the conversation with its shell.
 - ``setup``: the choice of what the host needs. ``sameness`` checks what it already shares with this machine.
+- ``supplies``: what the setups of all hosts share.
 - ``file_server``: the files that added hosts ask for.
 - ``archives`` and ``downloads``: what it lacks. ``uplink`` decides which host gets that first.
 - ``peers``: the exchange of large inputs between hosts.

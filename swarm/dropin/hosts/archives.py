@@ -7,11 +7,12 @@ import hashlib
 import importlib.metadata
 import io
 import json
+import os
 import re
 import sys
 import tarfile
 import zipfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,7 +24,7 @@ from swarm.dropin.hosts.downloads import download, ensure_cached
 from swarm.dropin.hosts.shell import HostError
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import list_installed, normalize_name
-from swarm.functions.runtime import locate_module
+from swarm.functions.runtime import list_project_files
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -180,12 +181,9 @@ def _add_new_requirements(names: Sequence[str], markers: dict[str, str]) -> list
 
 @functools.cache
 def _describe_project() -> Archive:
-    package = locate_module("swarm")
-    files = [path for path in sorted(package.rglob("*")) if path.is_file() and "__pycache__" not in path.parts]
-    files = [path for path in files if path.relative_to(package).parts[0] != "crawler"]
-    stamps = [(str(path), path.stat().st_size, path.stat().st_mtime_ns) for path in files]
-    members = {str(path.relative_to(package.parent)): path for path in files}
-    return Archive(_name("worker", stamps), "the worker", functools.partial(_pack, members))
+    files = list_project_files()
+    stamps = [(file.path, file.stat().st_size, file.stat().st_mtime_ns) for file in files.values()]
+    return Archive(_name("worker", stamps), "the worker", functools.partial(_pack, files))
 
 
 def describe_sandbox(platform: Platform) -> Archive | None:
@@ -253,10 +251,10 @@ def _run_uv(arguments: Sequence[str], *, purpose: str = "prepare the worker", hi
         raise HostError(str(exc), hint=hint) from None
 
 
-def _pack(members: dict[str, Path], path: Path) -> None:
+def _pack(members: Mapping[str, os.PathLike[str]], path: Path) -> None:
     with tarfile.open(path, "w:gz", compresslevel=3, dereference=True) as archive:
         for name, source in members.items():
-            archive.add(source, f"{_TOP}/{name}")
+            archive.add(os.fspath(source), f"{_TOP}/{name}")
 
 
 def _pack_sandbox(path: Path) -> None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 import json
 import os
 import time
 from collections.abc import Sequence
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
@@ -21,13 +22,16 @@ from swarm.dropin.hosts.link import Link, LinkLost, Socket
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Member, Peers
 from swarm.dropin.hosts.places import Place
-from swarm.dropin.hosts.setup import Plan, Setup, Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts, Shell
+from swarm.dropin.hosts.supplies import Supplies
 from swarm.dropin.hosts.trust import AddedHost
 from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import number_of
 from swarm.pool.disclosures import Disclosures
 from swarm.privacy.variables import list_inheritable, list_portable
+
+if TYPE_CHECKING:
+    from swarm.dropin.hosts.setup import Plan
 
 __all__: list[str] = []
 
@@ -198,6 +202,7 @@ class Connection:
         except HostError as exc:
             return exc, Failure.OTHER
         try:
+            importlib.import_module("swarm.dropin.hosts.setup")  # while the command logs in
             await self._wait_for_start(shell)
             plan = await self._prepare(shell)
             await self._serve(shell, plan, self.label, effects)
@@ -236,6 +241,8 @@ class Connection:
         self.report = self.report._replace(state=State.INSTALLING, error="")
 
     async def _prepare(self, shell: Shell) -> Plan:
+        from swarm.dropin.hosts.setup import Setup
+
         setup = Setup(shell, self._services.supplies, self.upload, lambda what: self._report(State.INSTALLING, what))
         keeping_alive = asyncio.create_task(shell.keep_alive())
         try:

@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Any, Final
 from swarm.dropin.hosts.client import LISTENER, State, Survey
 from swarm.dropin.hosts.commands import build_commands
 from swarm.dropin.hosts.connection import Connection, Root, Services
-from swarm.dropin.hosts.downloads import DownloadUnavailable, ensure_wheel, name_file
 from swarm.dropin.hosts.lifecycle import Failure, Lifecycle, Phase, Slot
 from swarm.dropin.hosts.messages import Messages
 from swarm.dropin.hosts.peers import Peers
-from swarm.dropin.hosts.setup import Supplies
 from swarm.dropin.hosts.shell import HostError, Prompts
 from swarm.dropin.hosts.start import Program
+from swarm.dropin.hosts.supplies import Supplies
 from swarm.dropin.hosts.trust import find_added_host
 from swarm.dropin.hosts.uplink import Upload
 from swarm.errors import SwarmError
@@ -84,6 +83,8 @@ class Hub:
 
     def list_wheels(self, package: str) -> dict[str, str]:
         """Return the names of a package's allowed wheels, by their hashes."""
+        from swarm.dropin.hosts.downloads import name_file  # connecting must not wait for this import
+
         return {sha256: name_file(url) for sha256, (name, url) in self._wheels.items() if name == package}
 
     async def fetch_wheel(self, sha256: str) -> Path | None:
@@ -92,6 +93,8 @@ class Hub:
         Raises:
             DownloadUnavailable: Its index keeps failing.
         """
+        from swarm.dropin.hosts.downloads import DownloadUnavailable, ensure_wheel
+
         if sha256 not in self._wheels:
             return None
         try:

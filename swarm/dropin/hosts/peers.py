@@ -12,11 +12,13 @@ import contextlib
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarm.dropin.hosts.archives import Archive
 from swarm.dropin.hosts.link import Link
 from swarm.dropin.hosts.shell import HostError
+
+if TYPE_CHECKING:
+    from swarm.dropin.hosts.archives import Archive
 
 __all__: list[str] = []
 

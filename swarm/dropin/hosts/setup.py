@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import collections
 import os
 import re
 import shlex
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.dropin.hosts import archives, sameness
 from swarm.dropin.hosts.archives import Archive, Platform
-from swarm.dropin.hosts.client import get_own_installation
 from swarm.dropin.hosts.shell import HostError, Shell, hash_file
+from swarm.dropin.hosts.supplies import Supplies
 from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import list_names
 from swarm.formatting.sizes import format_bytes
@@ -47,7 +45,8 @@ mkdir "$part.d" && tar -xzof "$upload" -C "$part.d" && set -- "$part.d"/* &&
 count "$1" >"$1/{COUNT_FILE}" &&
 {{ mv -T "$1" "$cache/$one" 2>/dev/null || cp -an "$1/." "$cache/$one" || is_whole "$cache/$one"; }}; }}; status=$?
 rm -rf "$upload" "$part.d"; [ $status = 0 ]"""
-_CHECK_PYTHON: Final = """import ctypes, sqlite3, ssl, sys, venv, zlib
+_CHECK_PYTHON: Final = """import _ctypes, _sqlite3, _ssl, importlib.machinery, sys, zlib
+assert importlib.machinery.PathFinder.find_spec("venv")
 assert sys.implementation.name == "cpython" and "%d.%d" % sys.version_info[:2] + sys.abiflags == sys.argv[1]
 print(sys._base_executable)"""
 _CHECK_SANDBOX: Final = "--unshare-all --unshare-user --disable-userns --ro-bind / / --proc /proc true </dev/null"
@@ -77,34 +76,6 @@ class Plan(NamedTuple):
         if self.python is not None:
             return "in place"
         return "no sandbox" if self.sandbox is None else "sandbox"
-
-
-class Supplies:
-    """What a hub's hosts are compared with, and what they get.
-
-    Attributes:
-        paths: The paths that a host must share to run calls in place, and whether calls write to each.
-        script_directory: The directory from which the program imports its own modules.
-    """
-
-    def __init__(self, python: str, read: Sequence[str], files: Sequence[str], script_directory: str) -> None:
-        self.script_directory: Final = script_directory
-        self.paths: Final = {**dict.fromkeys(read, False), **dict.fromkeys([os.getcwd(), *files], True)}
-        self.umask: Final = os.umask(0o077)
-        os.umask(self.umask)
-        self.installation: Final = get_own_installation()
-        describe = sameness.describe_environment
-        self.program: Final = asyncio.create_task(describe(sameness.build_description(python)))
-        self.project: Final = asyncio.create_task(describe(sameness.build_description(self.installation)))
-        #: One host at a time fills each cache, and each archive is built once.
-        self.locks: Final[dict[str, asyncio.Lock]] = collections.defaultdict(asyncio.Lock)
-
-    async def build(self, archive: Archive) -> Path:
-        async with self.locks[archive.name]:
-            try:
-                return await asyncio.to_thread(archive.build)
-            except OSError as exc:
-                raise HostError(f"this machine cannot prepare {archive.title}: {exc}") from None
 
 
 class Setup:
@@ -174,7 +145,7 @@ class Setup:
     async def _find_python(self, version: str, candidates: Sequence[str]) -> str | None:
         for python in candidates:
             status, output = await self._shell.run(
-                f"{shlex.join([python, '-I', '-c', _CHECK_PYTHON, version])} </dev/null"
+                f"{shlex.join([python, '-I', '-S', '-c', _CHECK_PYTHON, version])} </dev/null"
             )
             if status == 0:
                 return output.rpartition("\n")[2]
@@ -233,16 +204,18 @@ class Setup:
     async def _send(self, missing: Sequence[Archive], *, is_quiet: bool) -> tuple[int, str]:
         """Send and unpack some archives. An unfinished upload stays in the cache, and a later run continues it."""
         paths = await asyncio.gather(*map(self._supplies.build, missing))
+        # Archives of one name can differ in their bytes, because they record times.
+        digests = {path: await asyncio.to_thread(hash_file, path) for path in paths}
         offsets = []
         for path in paths:
-            await self._select_upload(path)
+            await self._select_upload(digests[path])
             offsets.append(await self._shell.count_received(path))
         if missing and not is_quiet:
             titles = list(dict.fromkeys(archive.title for archive in missing))
             size = format_bytes(sum(map(os.path.getsize, paths)) - sum(offsets))
             self._on_installing(f"{list_names(titles)} ({size}{' left' if any(offsets) else ''})")
         for archive, path, offset in zip(missing, paths, offsets, strict=True):
-            await self._select_upload(path)
+            await self._select_upload(digests[path])
             status, output = await self._shell.send_file(path, self._upload, offset)
             if status == 0:
                 status, output = await self._shell.run(f"one={archive.name}; {_UNPACK}")
@@ -251,6 +224,5 @@ class Setup:
                 return status, output
         return 0, ""
 
-    async def _select_upload(self, path: Path) -> None:
-        # Archives of one name can differ in their bytes, because they record times.
-        await self._shell.run(f'upload="$cache/upload-{await asyncio.to_thread(hash_file, path)}"')
+    async def _select_upload(self, digest: str) -> None:
+        await self._shell.run(f'upload="$cache/upload-{digest}"')

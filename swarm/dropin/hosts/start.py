@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import pkgutil
 import select
 import shutil
 import signal
@@ -17,7 +16,7 @@ from typing import Final, NamedTuple
 
 from swarm.dropin.hosts.client import ESCAPED_PREFIX, LISTENER
 from swarm.dropin.hosts.places import Place
-from swarm.process.fast_import import configure_process
+from swarm.process.fast_import import configure_process, import_lean
 
 __all__: list[str] = []
 
@@ -29,6 +28,8 @@ _TERMINAL_SIGNALS: Final = (
     signal.SIGTTIN,
     signal.SIGTTOU,
 )
+#: It is loaded by name, because this package must not import the root's.
+_MODULE: Final = "rendezvous.private"
 _STDERR: Final = 2
 _CHECK_INTERVAL_S: Final = 0.1
 
@@ -76,7 +77,8 @@ def run_hub() -> None:
     threading.Thread(target=_watch_program, args=(pid, program), daemon=True).start()
     configure_process()
     try:
-        pkgutil.resolve_name("rendezvous.private:run")(program)  # this package must not import the root's
+        import_lean(_MODULE)
+        sys.modules[_MODULE].run(program)
     finally:
         shutil.rmtree(program.directory, ignore_errors=True)
 

@@ -34,6 +34,7 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
+from swarm.pool.processes import BROKER
 from swarm.privacy.known import INITIAL_VARIABLES, list_secrets
 from swarm.privacy.variables import digest_portable
 from swarm.process.retention import get_root_allowance
@@ -75,6 +76,8 @@ class OwnHosts(OtherMachines):
 
     def connect(self, resources: contextlib.ExitStack) -> Client:
         resources.callback(self._hub.close_pool, self._id)
+        if BROKER:
+            BROKER[0]().wake()  # it starts beside the root
         self._environment = self._hub.log_in(self._journal, self._id)
         root_key = self._hub.result_key
         self.result_keys = (root_key, *(host.derive_key(root_key) for host in read_added_hosts().values()))

@@ -81,7 +81,7 @@ def launch_program(
                 access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
                 access["script_directory"] = _find_script_directory(program.arguments)
                 launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
-            is_dormant = not has_root or bool(with_local)
+            is_dormant = any((not has_root, with_local, places))  # a private root takes longer than the broker
             launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)
     variables["SWARM_LAUNCH"] = json.dumps(launch)
     os.execve(program.python, command, variables)  # noqa: S606 -- the user's own command

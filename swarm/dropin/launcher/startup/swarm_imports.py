@@ -17,6 +17,7 @@ __all__: list[str] = []
 
 #: The modules that the drop-ins may import while the program runs, directly or through ``loading.load``.
 LATE_MODULES = (
+    "swarm._private.pathspec",
     "swarm.dropin.files.offer",
     "swarm.dropin.guest.runner",
     "swarm.dropin.sending.libraries",
