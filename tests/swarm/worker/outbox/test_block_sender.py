@@ -83,7 +83,7 @@ async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
             rng=random.Random(0),
         )
         assert await sender.send([record]) == {}
-        (pack,) = tmp_path.glob("packs/*")
+        (pack,) = (tmp_path / "packs").iterdir()
         pack.write_bytes(pack.read_bytes().replace(data[:16], bytes(16)))
         assert list(await sender.send([record])) == [record.key]
     assert holds == []
