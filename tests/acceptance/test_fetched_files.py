@@ -210,11 +210,11 @@ def test_with_both_kinds_of_host_the_added_one_rewrites_source_files(caller):
 
 
 COMPILED = """
-import ctypes, multiprocessing, os, time
+import ctypes, multiprocessing, os, sys, time
 
 def read(_):
     time.sleep(0.2)
-    return os.read(ctypes.CDLL(None).open(b"value.txt", 0), 10), os.getppid()
+    return os.read(ctypes.CDLL(None).open(sys.argv[1].encode(), 0), 10), os.getppid()
 
 values = set()
 with multiprocessing.Pool() as pool:
@@ -225,8 +225,8 @@ print({value for value, _ in values})
 
 
 def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(caller):
-    run(caller, "--on", "box", "compiled.py", files={"compiled.py": COMPILED, "value.txt": "old"})
+    run(caller, "--on", "box", "compiled.py", "../value", files={"compiled.py": COMPILED, "../value": "old"})
 
-    done = run(caller, "--on", "box", "--resume", "compiled.py", files={"value.txt": "new"})
+    done = run(caller, "--on", "box", "--resume", "compiled.py", "../value", files={"../value": "new"})
 
     assert done.stdout == "{b'new'}\n", done.stderr

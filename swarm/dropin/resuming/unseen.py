@@ -78,10 +78,14 @@ def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> se
 
 
 def iter_changed(
-    directories: Iterable[str], periods_ns: Collection[tuple[int, int]], deadline: float = math.inf
+    paths: Iterable[str], periods_ns: Collection[tuple[int, int]], deadline: float = math.inf
 ) -> Iterator[bytes]:
-    """Yield the files below some directories that were last changed in some periods, apart from code and logs."""
-    roots = set(map(os.fsencode, directories))
+    """Yield the files at or below some paths that were last changed in some periods, apart from code and logs."""
+    roots = set(map(os.fsencode, paths))
+    for path in filter(os.path.isfile, roots):
+        with contextlib.suppress(OSError):  # it has just been removed
+            if _was_changed(os.stat(path), periods_ns):
+                yield path
     pending = collections.deque(sorted(roots, reverse=True))
     count = 0
     while pending and count < _MAX_SEARCHED:
