@@ -240,7 +240,8 @@ class SandboxRecorder(FileRecorder):
             self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
         items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
         own = {(Use.WRITTEN, path) for path in self._summarize(outputs)}
-        self._last_items = items
+        # Too many paths for the journal must still be compared when the result arrives.
+        self._last_items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths) or paths}
         if not self._is_complete:
             return
         if arguments is None:

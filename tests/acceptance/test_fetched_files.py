@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from swarm.content.file_uses import MAX_PATHS
 from tests.acceptance.lab_hosts import open_lab
 from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
@@ -134,6 +135,8 @@ import multiprocessing, os, pathlib, py_compile
 
 def step(number):
     pathlib.Path(f"out/{number}").touch()
+    for directory in range(MAX_PATHS + 1):
+        os.path.exists(f"out/missing{directory}/file")
     return os.path.exists(f"out/{number - 1}")
 
 def locate(name):
@@ -147,7 +150,9 @@ with multiprocessing.Pool() as pool:
 
 
 def test_an_earlier_calls_file_a_relocated_path_and_bytecode_do_not_go_unnoticed(caller):
-    done = run(caller, "--on", "strict", "--no-local", "dependent.py", files={"dependent.py": DEPENDENT})
+    program = DEPENDENT.replace("MAX_PATHS", str(MAX_PATHS))
+
+    done = run(caller, "--on", "strict", "--no-local", "dependent.py", files={"dependent.py": program})
 
     notices = " ".join(done.stderr.split())
     assert "changed before its result arrived: out/0" in notices

@@ -181,6 +181,8 @@ class Files:
             self._note_missing_shared(event.path, ignores_spelling=view.layout.ignores_spelling)
         if is_change or len(self._uses) < _MAX_PATHS:
             self._uses[event.operation, event.path] = None
+        elif self._surroundings.is_fetching:  # the caller could not compare their versions
+            self._record.add(Kind.UNOBSERVED, "it used too many files")
 
     def _note_missing_shared(self, path: str, *, ignores_spelling: bool) -> None:
         if ignores_spelling and has_other_spelling(path):
