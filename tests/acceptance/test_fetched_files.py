@@ -235,3 +235,20 @@ def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read
     done = run(caller, "--on", "box", "--resume", "compiled.py", "../value", files={"../value": "new"})
 
     assert done.stdout == "{b'new'}\n", done.stderr
+
+
+OMITTED = """
+import multiprocessing, os
+
+for function, argument in ((os.path.exists, "out/.env"), (os.listdir, os.path.expanduser("~"))):
+    with multiprocessing.Pool() as pool:
+        pool.apply(function, [argument])
+"""
+
+
+def test_a_call_that_would_see_omitted_files_has_a_gap(caller):
+    done = run(caller, "--on", "box", "--no-local", "omitted.py", files={"omitted.py": OMITTED, "out/.env": "SCALE=3"})
+
+    notices = " ".join(done.stderr.split())
+    assert ".env: it may have credentials" in notices
+    assert "~: it has hidden files" in notices

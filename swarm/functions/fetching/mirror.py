@@ -74,6 +74,8 @@ class Mirror:
         self._last_used: Final[dict[str, Node]] = {}
         #: The directories that calls have listed, whose optional members therefore exist.
         self._revealed: Final[set[str]] = set()
+        #: The dotenv files that the caller has, and why each has been left out.
+        self._concealed: Final[dict[str, str]] = {}
         #: The paths that the process had from the start, and that stay as they are.
         self._own: Final[set[str]] = set()
         #: Those that its initializer has written, and the large files that it shares with other processes.
@@ -119,6 +121,18 @@ class Mirror:
         if need is not Need.STATUS or self._last_used.get(path, MISSING).content is None:
             self._last_used[path] = self._versions[path]
         return paths
+
+    def check_omissions(self, path: str, operation: Operation) -> None:
+        """Raise ``Withheld`` if a prepared path looks different here, because the caller keeps a file out of sight."""
+        if not self._covers(path):
+            return
+        if operation is Operation.LIST and self._versions[path].is_directory:
+            members = self._catalogue.find(self._strip(path), Need.MEMBERS).members or {}
+            paths = (f"{path}/{os.fsdecode(name)}" for name in members)
+            if not all(self._covers(member) or os.path.lexists(member) for member in paths):
+                raise Withheld(path, "it has hidden files, and the host has its own")
+        elif path in self._concealed and not os.path.lexists(path):
+            raise Withheld(path, self._concealed[path])
 
     def list_modules(self, directory: str) -> None:
         """Complete a directory for the import system. In a withheld one, that finds only the bundle's modules."""
@@ -241,6 +255,8 @@ class Mirror:
         is_callers = parent is None or parent.is_directory or parent.refusal
         node = self._catalogue.find(self._strip(path)) if is_callers and directory not in self._listed else MISSING
         if node.is_optional and directory not in self._revealed:
+            if os.path.basename(path).startswith("."):  # the others are tokens, without which caches work
+                self._concealed[path] = node.refusal
             node = MISSING
         old = self._versions.get(path)
         if old is None:

@@ -46,7 +46,7 @@ class Fetches:
             if role == Role.WORKER and operands[0][0] is Operation.LIST:
                 self._mirror.list_modules(operands[0][1])
                 return []
-            return self._prepare(name, operands, is_command=is_command)
+            return self._prepare(name, operands, role, is_command=is_command)
         except Withheld as exc:
             if role != Role.WORKER:  # Python does without the code that it cannot find
                 self._note_failure(exc, exc.path)
@@ -62,7 +62,9 @@ class Fetches:
             self._note_failure(exc, getattr(exc, "path", "an open file"))
             return OSError(f"the program's files cannot be updated: {exc}")
 
-    def _prepare(self, name: str, operands: Sequence[tuple[Operation, str]], *, is_command: bool) -> list[str]:
+    def _prepare(
+        self, name: str, operands: Sequence[tuple[Operation, str]], role: int, *, is_command: bool
+    ) -> list[str]:
         if name.startswith("rename"):
             self._mirror.prepare_move(*(path for _, path in operands))
             return []
@@ -70,7 +72,13 @@ class Fetches:
         for operation, path in operands:
             wanted = Operation.WRITE if name.startswith("link") else operation  # either name can change the file
             follows_link = not name.startswith(_ON_LINK_ITSELF)
-            links += self._mirror.prepare(path, wanted, follows_link=follows_link, is_command=is_command)[:-1]
+            *passed, real = self._mirror.prepare(path, wanted, follows_link=follows_link, is_command=is_command)
+            links += passed
+            if role == Role.PROGRAM and not self._record.state.is_importing:
+                try:
+                    self._mirror.check_omissions(real, operation)
+                except Withheld as exc:  # the system call itself is harmless
+                    self._note_failure(exc, exc.path)
         return links
 
     def _is_search(self, operation: Operation, path: str) -> bool:
