@@ -29,6 +29,8 @@ UPPER_LAYER: Final = "/.swarm/upper"
 ORIGINALS_LAYER: Final = "/.swarm/originals"
 #: Without a sandbox, this variable may name a directory that stands for the root, and has links to the lower layers.
 PREFIX_VARIABLE: Final = "SWARM_LAYOUT_PREFIX"
+#: The name of that directory, or of the one that becomes the root of a sandbox.
+MOUNT_POINT: Final = "swarm-prefix"
 #: A sandbox needs these directories for itself.
 RESERVED_PATHS: Final = ("/.swarm", "/dev", "/environment", "/proc", "/runtime", "/swarm", "/sys")
 #: It bounds the directories that a worker creates.

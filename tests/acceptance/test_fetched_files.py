@@ -142,8 +142,12 @@ def step(number):
 def locate(name):
     return pathlib.Path(name).resolve()
 
+def show(name):
+    print(locate(name))
+
 os.mkdir("out")
 with multiprocessing.Pool() as pool:
+    pool.apply(show, ["data"])
     print(pool.map(step, range(2), 2), pool.apply(locate, ["data"]))
     pool.apply(py_compile.compile, ["words.py"])
 """
@@ -156,7 +160,8 @@ def test_an_earlier_calls_file_a_relocated_path_and_bytecode_do_not_go_unnoticed
 
     notices = " ".join(done.stderr.split())
     assert "changed before its result arrived: out/0" in notices
-    assert "returned an absolute path" in notices
+    assert "returned an absolute path in a value" in notices
+    assert "returned an absolute path in a printed line" in notices
     assert "wrote bytecode" in notices
 
 

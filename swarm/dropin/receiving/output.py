@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 from swarm.api.results import Result
 from swarm.content.call_reports import decode_report
+from swarm.content.layout import MOUNT_POINT
 from swarm.content.manifest import RelayedOutput
 from swarm.content.transcripts import MAX_ENCODED_BYTES, MAX_OUTPUT_BYTES, Channel, Piece, Transcript, decode_transcript
 from swarm.dropin.encoding.logs import emit_record
@@ -92,9 +93,15 @@ class OutputRelay:
 
 
 class TaskOutput:
-    """A task's output, divided among its calls."""
+    """A task's output, divided among its calls.
+
+    Attributes:
+        has_relocated_path: Its standard output names a host's copy of a file. Standard error is not examined, because
+            every warning there names a source file.
+    """
 
     def __init__(self, transcript: Transcript, writers: dict[Channel, _Writer], count: int, subject: str) -> None:
+        self.has_relocated_path: Final = f"/{MOUNT_POINT}/".encode() in transcript.channels.get(Channel.STDOUT, b"")
         self._writers: Final = writers
         self._subject: Final = subject
         self._last: Final = count - 1

@@ -47,6 +47,7 @@ _UNSUPERVISED_NOTICE: Final = (
     "A worker cannot see the files and connections that compiled code uses, so share all that calls need.\n"
     "To see them, it needs task-swarm 0.6.0, Linux 5.3, and permission to use ptrace."
 )
+_PRINTED_PATH: Final = reasons.RELOCATED_PATH.about("printed line")
 
 
 class PickledRoute(Route):
@@ -166,6 +167,8 @@ class Outcomes:
             if result.reason == Reason.EXECUTOR_ERROR and decode_report(result.report).error is not None:
                 self.count = 1
         self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
+        if self._output is not None and self._output.has_relocated_path:
+            self.verdict.gaps.setdefault(0, _PRINTED_PATH)
         self._files = None
         if isinstance(route, SentPickledRoute) and (route.layout.shared or route.result_keys):
             self._files = receive_changes(route.relay.client, result, route.layout, route.result_keys)
@@ -218,6 +221,8 @@ class Outcomes:
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
         is_void = gaps.router.is_spoiled(self._route.name) or self.verdict.find_gap(index) is not None
         if is_void and gaps.can_repeat(self.result, index):
+            if self.verdict.gaps.get(index) is _PRINTED_PATH:  # ``judge_task`` has not seen the output
+                gaps.router.keep_call(self._route.name, _PRINTED_PATH)
             raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:

@@ -17,14 +17,13 @@ import trio
 from swarm.api.client import ApiClient
 from swarm.content import offered_files
 from swarm.content.file_archive import Stored, build_entry, write_file
-from swarm.content.layout import SOCKET_FILE
+from swarm.content.layout import MOUNT_POINT, SOCKET_FILE
 from swarm.content.offered_files import LINKED_FILE, ROUTE, Answer, Node, Query
 from swarm.errors import ApiError, SwarmError
 from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.model import Cid, TaskId
 from swarm.protocol.inputs import Permit
 from swarm.wire import decode
-from swarm.worker.code.process import MOUNT_POINT
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.download import Download, InputPeers

@@ -26,7 +26,7 @@ import trio
 from swarm.content.calls import SentCode
 from swarm.content.environment import SYSTEM_PATH
 from swarm.content.installed import Installation
-from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
+from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
 from swarm.functions.children import import_functions, receive_functions
@@ -57,8 +57,6 @@ from swarm.worker.code.sandbox import (
 
 __all__: list[str] = []
 
-#: The name of a child's root directory within its own.
-MOUNT_POINT: Final = "mount"
 #: The limit on a sandbox's processes and threads.
 MAX_PROCESSES: Final = 512
 #: More than the largest result takes in any encoding.
