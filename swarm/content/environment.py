@@ -130,6 +130,8 @@ class Clearance(msgspec.Struct, frozen=True):
     variables: frozenset[int] | None = None
     #: The result of its ``identify_machine``.
     machine: str = ""
+    #: Its directory for temporary files, once a result has named one. Calls on added hosts then use that.
+    temporary: str = ""
 
     def may_have(self, variable: str) -> bool:
         return (

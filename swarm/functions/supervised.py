@@ -10,6 +10,7 @@ import linecache
 import os
 import posix
 import stat
+import tempfile
 from collections.abc import Callable, Collection, Iterator
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
@@ -140,6 +141,7 @@ class SupervisedObserver(Reporter):
 
     @contextlib.contextmanager
     def watch_call(self, recorder: FileRecorder | None) -> Iterator[None]:
+        self._share_temporary()
         self._supervisor.begin_call()
         try:
             with self.watch_loading():
@@ -201,6 +203,13 @@ class SupervisedObserver(Reporter):
                 return
         if self._is_started:
             self._supervisor.doubt(kind, name)
+
+    def _share_temporary(self) -> None:
+        """Let calls use the caller's temporary directory. Imports do not, because their changes there are undone."""
+        surroundings = self._surroundings
+        if self._clearance and self._clearance.temporary and surroundings.is_fetching and surroundings.is_sandbox:
+            os.environ["TMPDIR"] = tempfile.tempdir = self._clearance.temporary
+            self._update_temporary()
 
     def _update_temporary(self) -> None:
         self._supervisor.set_temporary(os.fsdecode(posix.environ.get(b"TMPDIR") or b"/tmp"))

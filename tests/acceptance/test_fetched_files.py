@@ -257,3 +257,32 @@ def test_a_call_that_would_see_omitted_files_has_a_gap(caller):
     notices = " ".join(done.stderr.split())
     assert ".env: it may have credentials" in notices
     assert "~: it has hidden files" in notices
+
+
+TEMPORARY = """
+import multiprocessing, os, pathlib, tempfile, time
+
+def write(number):
+    time.sleep(0.2)
+    with tempfile.TemporaryDirectory(), tempfile.NamedTemporaryFile("w", delete=False) as file:
+        file.write(str(number))
+    return pathlib.Path(file.name), os.getppid()
+
+parents = set()
+deadline = time.monotonic() + 120
+with multiprocessing.Pool() as pool:
+    while len(parents) < 2:
+        assert time.monotonic() < deadline
+        for number, (path, parent) in enumerate(pool.map(write, range(40), 1)):
+            assert (path.read_text(), path.stat().st_mode & 0o777) == (str(number), 0o600)
+            assert str(path.parent) == tempfile.gettempdir()
+            path.unlink()
+            parents.add(parent)
+"""
+
+
+def test_the_temporary_files_that_results_name_come_back(caller):
+    done = run(caller, "--on", "box", "parts.py", files={"parts.py": TEMPORARY})
+
+    assert done.returncode == 0, done.stderr
+    assert "temporary" not in done.stderr

@@ -146,7 +146,9 @@ def _is_output(path: str) -> bool:
     directory = os.path.dirname(path)
     if directory in _outputs or _has_new([path]):
         return True
-    if directory in map(os.path.realpath, ("/", "/tmp", tempfile.gettempdir(), os.path.expanduser("~"))):  # noqa: S108
+    if directory == os.path.realpath(tempfile.gettempdir()):
+        return not os.path.lexists(path)  # the others belong to other programs
+    if directory in map(os.path.realpath, ("/", "/tmp", os.path.expanduser("~"))):  # noqa: S108
         return False  # all programs write there
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         files = (entry.path for entry in itertools.islice(entries, _MAX_EXAMINED) if entry.is_file())

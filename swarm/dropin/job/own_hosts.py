@@ -100,6 +100,8 @@ class OwnHosts(OtherMachines):
             paths = paths[:1]  # all hosts get the layout, and the others must not learn the command line
             if self.gaps is not None:
                 self.gaps.exclude_worker = self._exclude_others
+        elif self.gaps is not None:
+            self.gaps.may_share_temporary = True
         self.layout = msgspec.structs.replace(self.layout, offered=paths)
 
     def _exclude_others(self, result: Result, bundle: Bundle) -> bool:

@@ -10,6 +10,7 @@ import math
 import os
 import re
 import shutil
+import tempfile
 import threading
 import traceback
 from collections.abc import Callable, Collection, Iterable
@@ -74,6 +75,8 @@ class Gaps:
         self.router: Final = router
         #: Gets a result whose worker has lacked files, and returns whether only better workers get further calls.
         self.exclude_worker: Callable[[Result, Bundle], bool] = lambda _result, _bundle: False
+        #: All workers are added hosts, so the temporary files of their calls can come back.
+        self.may_share_temporary = False
         self._is_isolated: Final = is_isolated
         variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
         self.clearance = Clearance(variables=variables, machine=identify_machine())
@@ -88,6 +91,8 @@ class Gaps:
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
+        #: The version whose result first named a temporary file.
+        self._before_temporary: ContentRef | None = None
 
     def can_repeat(self, result: Result, index: int = 0) -> bool:
         """Return whether a task's calls from some index on can run again here, because they have had no effect."""
@@ -112,9 +117,18 @@ class Gaps:
                     self.router.keep_call(function, gap._replace(is_final=True))
                 return None
             self._taint(bundle, used)
-            if gap is None or (gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle)):
+            if gap is None or self._repair(gap, result, bundle, used):
                 return reasons.TAINTED
         return gap
+
+    def _repair(self, gap: Obstacle, result: Result, bundle: Bundle, used: ContentRef) -> bool:
+        """Try to spare further attempts a gap, and return whether workers should repeat this one."""
+        if gap is not reasons.TEMPORARY_RESULT or not self.may_share_temporary:
+            return gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle)
+        if self._before_temporary is None:
+            self._before_temporary = used
+            self.clearance = msgspec.structs.replace(self.clearance, temporary=tempfile.gettempdir())
+        return used == self._before_temporary
 
     def _taint(self, bundle: Bundle, used: ContentRef) -> None:
         if used not in self._tainted:
