@@ -19,7 +19,7 @@ from rendezvous.ledger.models.admin_ops import Pause, RevokeLeases
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope, pauses_of
 from rendezvous.policy.programs import LocalProgram
-from rendezvous.robots.cache import MAX_WAIT_S, RobotsCache
+from rendezvous.robots import MAX_WAIT_S
 from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import OPERATOR
@@ -104,14 +104,15 @@ class ProgramServer:
     def _build_server(self, program: Program) -> ApiServer:
         """Return an API server that contacts sites with a program's settings."""
         ledger = self._server.ledger
-        robots = RobotsCache(
+        robots = lazy_instance(
+            "rendezvous.robots.cache:RobotsCache",
             agent=user_agent(program.contact, role="root"),
             tls=trusted_cas(Path(program.site_ca_file) if program.site_ca_file else None),
             allow_private=program.allow_private,
             allow_unresolved=program.allow_unresolved,
             answer_within_s=MAX_WAIT_S,
             store=RobotsStore(ledger),
-            signer=self._server.robots.access.signer,
+            signer=self._server.publisher.charter.signer,
         )
         logins = lazy_instance("rendezvous.crawler.logins:Logins", ledger, robots)
         return attrs.evolve(self._server, robots=robots, logins=logins)

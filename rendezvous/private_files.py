@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from aiohttp import web
@@ -14,10 +14,12 @@ from rendezvous.api.http.auth import bearer
 from rendezvous.api.http.request import Caller
 from rendezvous.api.resources import ApiServer
 from swarm.content.offered_files import ROUTE, Query
-from swarm.dropin.hosts.file_server import FileServer
 from swarm.dropin.hosts.hub import Hub
 from swarm.protocol.inputs import sign_permit
 from swarm.wire import encode
+
+if TYPE_CHECKING:
+    from swarm.dropin.hosts.file_server import FileServer
 
 __all__: list[str] = []
 

@@ -52,7 +52,7 @@ from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWork
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
 from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.eligibility import Requirements, check_capabilities
-from rendezvous.robots.cache import MAX_WAIT_S, RobotsCache
+from rendezvous.robots import MAX_WAIT_S
 from rendezvous.robots.outages import Outages
 from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
@@ -62,8 +62,8 @@ from swarm.errors import SwarmError
 from swarm.model import CRAWL_KIND, Role
 from swarm.process.lazy import lazy_instance
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
+from swarm.urls.canonical import origin_of
 from swarm.web.agent import trusted_cas, user_agent
-from swarm.web.transfer import origin_of
 from swarm.wire import EthereumSettings, PeerSettings, Requires
 from swarm.wire.components import Components
 
@@ -72,6 +72,7 @@ if TYPE_CHECKING:
     from rendezvous.chain.reconcile import Reconciler
     from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import PeerThread
+    from rendezvous.robots.cache import RobotsCache
 
 log = structlog.get_logger()
 
@@ -172,7 +173,8 @@ async def build_server(
     await ledger.call(ReleaseUntrusted())
     fleet.set_trusted(await ledger.read(lambda reader: reader.trusted_addresses()))
     fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - EVICT_AFTER_S)))
-    robots = RobotsCache(
+    robots = lazy_instance(
+        "rendezvous.robots.cache:RobotsCache",
         agent=user_agent(settings.contact, role="root"),
         tls=trusted_cas(settings.site_ca_file),
         allow_private=settings.allow_private,

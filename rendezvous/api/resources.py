@@ -38,7 +38,6 @@ from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.outputs import AllowedOutput
-from rendezvous.robots.cache import RobotsCache
 from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
@@ -55,6 +54,7 @@ if TYPE_CHECKING:
     from rendezvous.crawler.preview import Previews
     from rendezvous.crawler.quality.baselines import Baselines
     from rendezvous.crawler.quality.field_guard import FieldGuard
+    from rendezvous.robots.cache import RobotsCache
 
 log = structlog.get_logger()
 
@@ -90,10 +90,6 @@ class ChainSeen(Protocol):
 
 async def get_no_price() -> None:
     """Return None, because an unpaid swarm has no gas price."""
-
-
-#: Alias for backward compatibility.
-Robots = RobotsCache
 
 
 @attrs.frozen(kw_only=True)

@@ -59,8 +59,6 @@ MAX_FAILURES_IF_KNOWN: Final = 7
 UNREACHABLE_TTL_S: Final = 1.0
 #: RFC 9309 §2.3.1.4: "a reasonably long period of time (for example, 30 days)".
 LOST_AFTER_S: Final = 30 * 86_400.0
-#: Maximum time that a worker waits for the rules. A slower fetch continues in the background.
-MAX_WAIT_S: Final = 3.0
 #: Origins kept in memory, at about 1 KiB each. Evicted rules are reloaded from the store.
 MAX_ORIGINS: Final = 10_000
 #: Maximum number of concurrent fetches. Each may buffer half a megabyte.

@@ -161,6 +161,11 @@ def join_url(base: str, reference: str) -> str:
     return str(url.href)
 
 
+def origin_of(url: str) -> str:
+    """Return the ``scheme://host[:port]`` of a canonical URL, which is the scope of a robots.txt."""
+    return url[: url.index("/", len("https://"))]
+
+
 def host_of(url: str) -> str:
     """Return a URL's host, with the port unless it is the default. This is the key for rate limits.
 

@@ -26,6 +26,7 @@ from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.net.proxy import Proxy
 from swarm.urls.canonical import DEFAULT_PORTS, canonical, join_url, keep_spelling
+from swarm.urls.canonical import origin_of as origin_of  # noqa: PLC0414 -- it was released here
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.connection import Connection, dial
 from swarm.web.cookies import Cookies
@@ -116,11 +117,6 @@ def host_and_port(url: str) -> tuple[str, int]:
     if host and port.isdigit():
         return host.strip("[]"), int(port)
     return authority.strip("[]"), DEFAULT_PORTS[scheme[:-1]]
-
-
-def origin_of(url: str) -> str:
-    """Return the ``scheme://host[:port]`` of a canonical URL, which is the scope of a robots.txt."""
-    return url[: url.index("/", len("https://"))]
 
 
 async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Sequence[str], Proxy | None]:

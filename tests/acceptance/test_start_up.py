@@ -42,7 +42,7 @@ def test_plain_crawl_imports_no_slow_module(scene: Scene) -> None:
     ("module", "unneeded"),
     [
         ("rendezvous.private", {"aiohttp", "packaging", "urllib.request"}),
-        ("rendezvous.private_root", {"trio"}),
+        ("rendezvous.private_root", {"anyio", "swarm.web.transfer", "trio"}),
         ("swarm.dropin.launcher.broker", {"swarm.local"}),
         ("swarm.dropin.sending.sender", {"pathspec"}),
     ],

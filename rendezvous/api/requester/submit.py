@@ -35,7 +35,6 @@ from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
 from swarm.model import CRAWL_KIND, JobId, Refusal, RefusalCode, Settle
 from swarm.web.exposure import has_secrets
-from swarm.web.own_request import check_options
 from swarm.wire import (
     DEFAULT_TIER,
     LOGIN_LABEL,
@@ -221,6 +220,8 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
 
 def _encode_options(options: RequestOptions, key: str) -> tuple[str, str]:
     """Validate request options, and return their digest and their JSON."""
+    from swarm.web.own_request import check_options  # a job of functions needs no client for sites
+
     check_options(options)
     encoded = encode(options)
     digest = hashlib.blake2b(encoded, digest_size=16, key=hashlib.sha256(key.encode()).digest()).hexdigest()

@@ -22,8 +22,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.tasks.request_options import HoldsProxy
 from swarm.errors import MalformedInput
 from swarm.model import Reason, Refusal, RefusalCode
-from swarm.urls.canonical import canonical, host_of
-from swarm.web.transfer import origin_of
+from swarm.urls.canonical import canonical, host_of, origin_of
 from swarm.wire import ProxiedRobotsRequest, RobotsAnswer
 from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL

@@ -66,8 +66,12 @@ class Sql:
         self.names: Final = tuple(_PARAMETER.findall(text))
         #: SQLite binds positional parameters twice as fast as named ones.
         self.bind: Final[Callable[[Values], Sequence[Any]]] = _positional_getter(self.names)
-        self.postgres: Final = _to_postgres(postgres or text)
+        self._postgres_text: Final = postgres or text
         self._text: Final = text.strip()
+
+    @cached_property
+    def postgres(self) -> str:
+        return _to_postgres(self._postgres_text)
 
     @cached_property
     def batch(self) -> str | None:

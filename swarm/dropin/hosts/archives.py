@@ -170,10 +170,12 @@ def _add_new_requirements(names: Sequence[str], markers: dict[str, str]) -> list
     found = list(names)
     for name in found:
         metadata = installed[name].read("METADATA").partition("\n\n")[0] if name in installed else ""
-        for text in re.findall(r"(?m)^Requires-Dist: ((?:(?!extra ==).)+)$", metadata):
-            requirement = Requirement(text)
-            required = normalize_name(requirement.name)
-            if required not in known and (requirement.marker is None or requirement.marker.evaluate(markers)):
+        for text, spelling in re.findall(r"(?m)^Requires-Dist: (([\w.-]+).*)$", metadata):
+            required = normalize_name(spelling)
+            if required in known or "extra ==" in text:  # parsing all of them would delay each connection
+                continue
+            marker = Requirement(text).marker
+            if marker is None or marker.evaluate(markers):
                 known.add(required)
                 found.append(required)
     return found

@@ -227,6 +227,9 @@ def _start_broker(*, is_local: bool, budget_wei: int | None, is_dormant: bool) -
             configure_process()
             import_lean("swarm.dropin.launcher.broker")
             from swarm.dropin.launcher.broker import Broker
+            from swarm.process.lazy import import_httpx
+
+            import_httpx()  # while a private root starts
 
         Broker(is_local=is_local, budget_wei=budget_wei).run(socket.socket(fileno=listener.detach()), pid, endings)
     except Exception:  # noqa: BLE001 -- this process must not return to the command
