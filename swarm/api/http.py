@@ -120,6 +120,16 @@ def _configure_socket(sock: socket.socket, *, is_local: bool, lost_after_s: int 
         detect_lost_peer(sock, lost_after_s)
 
 
+def _create_client(*, is_loopback: bool, transport: httpx.BaseTransport | None, **options: Any) -> httpx.Client:
+    import httpx
+
+    from swarm.net.loopback import LoopbackTransport
+
+    if transport is None and is_loopback:
+        transport = LoopbackTransport()
+    return httpx.Client(transport=transport, **options)
+
+
 class ApiHttp:
     """A thread-safe HTTP client for one root and one API key. Use it as a context manager, or call ``close``.
 
@@ -168,7 +178,8 @@ class ApiHttp:
         self._on_connect = partial(_configure_socket, is_local=is_local, lost_after_s=lost_after_s)
         self.clients: Final = clients or HttpClients()
         self._create_client = partial(
-            httpx.Client,
+            _create_client,
+            is_loopback=is_local and parsed.scheme == "http",
             base_url=self.url,
             headers={"User-Agent": AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),

@@ -69,13 +69,16 @@ class _Loan:
 
     def _add_trace(self, request: httpx.Request) -> None:
         request.extensions["trace"] = self._trace  # a custom transport would disable the environment's proxies
+        request.extensions["on_connect"] = self._adopt_socket  # for swarm.net.loopback
 
     def _trace(self, event: str, info: Mapping[str, Any]) -> None:
         if event.endswith(".connect_tcp.complete"):
-            connected = info["return_value"].get_extra_info("socket")
-            if self._on_connect is not None:
-                self._on_connect(connected)
-            self._replace_socket(connected.dup())
+            self._adopt_socket(info["return_value"].get_extra_info("socket"))
+
+    def _adopt_socket(self, connected: socket.socket) -> None:
+        if self._on_connect is not None:
+            self._on_connect(connected)
+        self._replace_socket(connected.dup())
 
 
 class HttpClients:
