@@ -295,6 +295,13 @@ def limit_unsent_bytes(sock: socket.socket, max_bytes: int) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, max_bytes)
 
 
+def enlarge_pipe(descriptor: int, size_bytes: int) -> None:
+    """Give a pipe a larger buffer, if the system allows it. Other descriptors are ignored."""
+    if _IS_LINUX:
+        with contextlib.suppress(OSError):
+            fcntl.fcntl(descriptor, fcntl.F_SETPIPE_SZ, size_bytes)
+
+
 def set_process_name(name: str) -> None:
     """Set the name that ``top`` shows for this process, if the system allows it."""
     if _IS_LINUX:

@@ -16,6 +16,8 @@ import zlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
+from swarm.process.platform import enlarge_pipe
+
 __all__: list[str] = []
 
 #: Either end gives up after this long without a frame.
@@ -110,6 +112,8 @@ class Link:
         Raises:
             LinkLost: Always, unless this is cancelled.
         """
+        for stream in (self._reader, self._writer):
+            _fit_frame(getattr(stream, "_transport", None))  # a reader has no public attribute for it
         self._start(self._ping())
         try:
             while True:
@@ -246,3 +250,9 @@ class Link:
                 delivered_bytes -= _CREDIT_BYTES
                 stream.allowed_bytes += _CREDIT_BYTES
                 self.send(Kind.CREDIT, number=number)
+
+
+def _fit_frame(transport: asyncio.BaseTransport | None) -> None:
+    """Let a pipe hold a whole frame, which then takes one turn of the event loop instead of four."""
+    if transport is not None and not transport.is_closing() and (pipe := transport.get_extra_info("pipe")):
+        enlarge_pipe(pipe.fileno(), MAX_PAYLOAD_BYTES)
