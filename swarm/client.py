@@ -536,6 +536,10 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Download stored files in batches and yield them in order. Raises the same errors as ``content``."""
         return self._reader.read_many(cids)
 
+    def _trust_own_root(self) -> None:
+        """Leave the verification of large blocks to a root that this user runs on this machine."""
+        self._reader.has_own_root = True
+
     def _on_new_job(self, job: JobId) -> None:
         """Handle a job whose first tasks have been submitted."""
 

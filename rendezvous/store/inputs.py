@@ -8,7 +8,8 @@ Blocks are recorded in the ledger before they are stored. A garbage collection t
 block for being recent.
 
 The jobs of a private root end with its process, so it keeps inputs only to save their next upload. An input that
-arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost.
+arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. Its
+leaves are verified only by the workers, because the program has just hashed them on this machine.
 """
 
 from __future__ import annotations
@@ -148,7 +149,7 @@ class InputStore:
         self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
     ) -> tuple[dict[Cid, Cid], list[CompressedBlock], frozenset[Cid]]:
         """Return each block's stored name, the encrypted blocks for the store, and the CIDs that the blocks link to."""
-        children = _verify_blocks(blocks)
+        children = _list_children(blocks)
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
         if self.transient is not None and is_whole:
@@ -160,6 +161,7 @@ class InputStore:
         return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
 
     def _seal(self, owner: str, cid: Cid, data: bytes) -> CompressedBlock:
+        verify_block(cid, data)
         encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
 
@@ -167,11 +169,12 @@ class InputStore:
         return hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256")
 
 
-def _verify_blocks(blocks: Collection[tuple[Cid, bytes]]) -> frozenset[Cid]:
-    """Verify the blocks of an input, and return the CIDs that they link to."""
+def _list_children(blocks: Collection[tuple[Cid, bytes]]) -> frozenset[Cid]:
+    """Check the sizes of an input's blocks, and return the CIDs that they link to."""
     children: set[Cid] = set()
     for cid, data in blocks:
-        verify_block(cid, data)
+        if not is_raw(cid):
+            verify_block(cid, data)
         if len(data) > LEAF_BYTES:
             raise MalformedInput(f"the block {cid} has more than {LEAF_BYTES} bytes")
         linked = links(cid, data)

@@ -37,6 +37,8 @@ PREFETCH_BYTES: Final = 4 * BATCH_BYTES
 BLOCKS_PER_REQUEST: Final = 4
 #: The memory that a decoded row takes, however short it is.
 _ROW_OVERHEAD_BYTES: Final = 256
+#: A smaller block costs little to hash, and may come from the ledger, which does not verify what it reads.
+_MIN_TRUSTED_BYTES: Final = 64 * 1024
 _NO_BLOCKS: Final[Mapping[Cid, bytes]] = MappingProxyType({})
 
 T = TypeVar("T")
@@ -63,16 +65,23 @@ class Page:
 
 
 class ContentReader:
-    """A reader of the root's content store that verifies every block."""
+    """A reader of the root's content store that verifies every block.
+
+    Attributes:
+        has_own_root: The root is this user's process on this machine. It verifies the blocks of its store, so large
+            ones are not hashed a second time.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._supports_batches = True
+        self.has_own_root = False
 
     def read(self, cid: Cid, max_bytes: int = MAX_CONTENT_BYTES, *, blocks: Mapping[Cid, bytes] | None = None) -> bytes:
         """Assemble a file, downloading any block that is not in ``blocks``."""
         if blocks and is_raw(cid) and cid in blocks and len(blocks[cid]) <= max_bytes:
-            verify_block(cid, blocks[cid])
+            if not self._is_verified(blocks[cid]):
+                verify_block(cid, blocks[cid])
             return blocks[cid]
         content = io.BytesIO()  # joining the blocks would take twice the memory
         content.writelines(data for _, _, data in self.walk(cid, max_bytes, blocks or {}))
@@ -88,7 +97,10 @@ class ContentReader:
             block = blocks.get(block_cid, ahead.get(block_cid))
             if block is None:
                 block = self._connection.send("GET", f"/v1/content/{block_cid}")
-            yield block_cid, block, walk.feed(block)
+            yield block_cid, block, walk.feed(block, is_verified=self._is_verified(block))
+
+    def _is_verified(self, block: bytes) -> bool:
+        return self.has_own_root and len(block) >= _MIN_TRUSTED_BYTES
 
     def read_many(self, cids: Sequence[Cid]) -> Iterator[bytes]:
         for batch in _batches(cids, PAGE_SIZE):

@@ -55,8 +55,8 @@ class FileWalk:
         self._blocks_read = 0
         self.wanted = root
 
-    def feed(self, block: bytes) -> bytes:
-        """Process the ``wanted`` block.
+    def feed(self, block: bytes, *, is_verified: bool = False) -> bytes:
+        """Process the ``wanted`` block. With ``is_verified``, it is known to match its CID.
 
         Returns:
             The next bytes of the file, which are empty if the block has only links.
@@ -68,7 +68,7 @@ class FileWalk:
         cid = self.wanted
         if cid is None:
             raise ValueError("the walk is already finished")
-        node = _open_block(cid, block)
+        node = _parse_block(cid, block) if is_verified else _open_block(cid, block)
         if self.size_bytes is None:
             if node.size_bytes > self._max_bytes:
                 raise MalformedInput(f"{cid} has {node.size_bytes} bytes; the limit is {self._max_bytes}")
@@ -212,6 +212,10 @@ class MissingWalk:
 
 def _open_block(cid: Cid, block: bytes) -> FileNode:
     verify_block(cid, block)
+    return _parse_block(cid, block)
+
+
+def _parse_block(cid: Cid, block: bytes) -> FileNode:
     if parse_cid(cid).codec is Codec.RAW:
         return FileNode(data=block, links=(), size_bytes=len(block))
     return parse_file_node(block)

@@ -30,7 +30,9 @@ def open_local_client(environment: Mapping[str, str], processes: int = 0, labels
     from swarm.local import LocalSettings, open_local  # a program with hosts or a login never needs it
 
     settings = LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes, crawl=False)
-    return open_local(settings, environment)
+    client = open_local(settings, environment)
+    client._trust_own_root()
+    return client
 
 
 def report_calls(job: str, finished: int, total: int | None, *, unfinished: int, processes: int) -> None:

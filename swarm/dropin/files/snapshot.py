@@ -119,7 +119,7 @@ class Snapshot:
             path, stamp = run[-1]
             for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
                 if cid in missing:
-                    is_unchanged = path in self._settled and stamp.is_current(path)  # the root verifies it anyway
+                    is_unchanged = path in self._settled and stamp.is_current(path)  # its receiver verifies it anyway
                     if not is_unchanged and raw_cid(leaf) != cid:
                         raise OSError(f"{path} or a file beside it changed while it was being sent")
                     missing.remove(cid)

@@ -86,7 +86,10 @@ class OwnHosts(OtherMachines):
                 self._runs.journal.add(Inherited(digest_portable()))
                 self._offer_files()
         self._check_room()
-        return super().connect(resources)
+        client = super().connect(resources)
+        if client is not self._given_client:
+            client._trust_own_root()
+        return client
 
     def _offer_files(self) -> None:
         """Let added hosts fetch files, unless the user has named some."""
