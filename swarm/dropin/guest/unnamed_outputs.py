@@ -2,6 +2,7 @@
 
 If a task has a surplus of written bytes, every nearby file that has changed during it counts as its output. A resumed
 run checks that these files add up to the surplus of the whole pool, because they may belong to any of its processes.
+A command can also move, link or create a file without a write, so such files count even without a surplus.
 """
 
 from __future__ import annotations
@@ -36,11 +37,14 @@ class OutputSearch:
         #: The start of the first task that no complete search has followed, and the directories of all such tasks.
         self._since_ns = sys.maxsize
         self._directories: Final[set[str]] = set()
+        #: One of those tasks has a surplus.
+        self._has_surplus = False
 
-    def search(self, directories: Iterable[str], started_ns: int) -> tuple[Found, bool]:
+    def search(self, directories: Iterable[str], started_ns: int, *, has_surplus: bool) -> tuple[Found, bool]:
         """Return the files that have changed since a task began, and whether there was time to find them all."""
         self._since_ns = min(self._since_ns, started_ns - _FILE_CLOCK_NS)
         self._directories.update(directories)
+        self._has_surplus |= has_surplus
         started_at = time.monotonic()
         deadline = started_at + self._left_s + (started_at - self._created_at) * MAX_TIME_SHARE
         found: Found = {}
@@ -54,6 +58,9 @@ class OutputSearch:
                 continue
             with contextlib.suppress(OSError):  # it was another task's temporary file
                 identity = identify(path, math.inf)
+                is_written = identity.size_bytes > 0 and identity.modified_ns >= self._since_ns
+                if is_written and not self._has_surplus and not os.path.islink(path):
+                    continue
                 found[path] = identity, digest_tail(os.fsdecode(path), identity.size_bytes)
         ended_at = time.monotonic()
         self._left_s -= ended_at - started_at
@@ -61,4 +68,5 @@ class OutputSearch:
         if ended_at < deadline:
             self._since_ns = sys.maxsize
             self._directories.clear()
+            self._has_surplus = False
         return found, ended_at < deadline

@@ -126,9 +126,9 @@ class Witness:
             if not is_abandoned:
                 surplus_bytes = self._count_surplus(written)
                 objection = self._find_objection(written, values or b"", has_surplus=bool(surplus_bytes))
-            if surplus_bytes and not objection:
+            if not (is_abandoned or objection):
                 searched_at = thread_time()
-                found, has_found_all = self._search.search(self.files.list_directories(written), self._started_ns)
+                found, has_found_all = self._find_unnamed(written, has_surplus=bool(surplus_bytes))
                 started_at += thread_time() - searched_at  # the search has its own limit
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
@@ -200,6 +200,11 @@ class Witness:
         if not self._allowance.has_room(len(values) + self._printing.size_bytes):
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
         return self._printing.find_objection(has_surplus=has_surplus)
+
+    def _find_unnamed(self, written: dict[bytes, Identity], *, has_surplus: bool) -> tuple[Found, bool]:
+        if self.files.is_supervised or not (has_surplus or self.files.has_commands):
+            return {}, True
+        return self._search.search(self.files.list_directories(written), self._started_ns, has_surplus=has_surplus)
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:
         if self.files.is_supervised:

@@ -6,6 +6,7 @@ import collections
 import contextlib
 import itertools
 import logging
+import math
 import os
 import random
 import sys
@@ -33,6 +34,7 @@ from swarm.dropin.resuming.records import (
     Started,
     TaskKey,
     Witnessed,
+    identify,
     is_own_task,
 )
 from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
@@ -150,7 +152,9 @@ class Runs:
         self, run: int, shared: Sequence[str], directories: Iterable[str] = (_DIRECTORY,)
     ) -> set[bytes]:
         """Return the files in some directories that were changed after a run, and that nothing compares."""
-        paths = set(iter_changed(directories, self._pauses[run + 1 :]))
+        changed = iter_changed(directories, self._pauses[run + 1 :])
+        # tee empties its file before the program starts.
+        paths = {path for path in changed if identify(path, math.inf).size_bytes > 0}
         if paths:
             paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import collections
-import contextlib
 import fnmatch
 import itertools
 import math
 import os
+import posix
+import stat
 import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
@@ -82,10 +83,7 @@ def iter_changed(
 ) -> Iterator[bytes]:
     """Yield the files at or below some paths that were last changed in some periods, apart from code and logs."""
     roots = set(map(os.fsencode, paths))
-    for path in filter(os.path.isfile, roots):
-        with contextlib.suppress(OSError):  # it has just been removed
-            if _was_changed(os.stat(path), periods_ns):
-                yield path
+    yield from (path for path in roots if _is_changed_file(path, periods_ns))
     pending = collections.deque(sorted(roots, reverse=True))
     count = 0
     while pending and count < _MAX_SEARCHED:
@@ -94,16 +92,21 @@ def iter_changed(
         for entry in entries:
             if time.monotonic() > deadline:
                 return
-            with contextlib.suppress(OSError):  # it is a dangling link
-                if entry.is_dir(follow_symlinks=False) and entry.path not in roots:
-                    pending.append(entry.path)
-                elif entry.is_file() and _was_changed(entry.stat(), periods_ns):
-                    yield entry.path
+            if entry.is_dir(follow_symlinks=False) and entry.path not in roots:
+                pending.append(entry.path)
+            elif _is_changed_file(entry.path, periods_ns):
+                yield entry.path
 
 
-def _was_changed(status: os.stat_result, periods_ns: Iterable[tuple[int, int]]) -> bool:
-    has_content = status.st_size > 0  # tee empties its file before the program starts
-    return has_content and any(start < status.st_ctime_ns < end for start, end in periods_ns)
+def _is_changed_file(path: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
+    """Return whether a file, or the link to it, was last changed in some periods."""
+    try:
+        link = posix.lstat(path)  # a recorder wraps the functions of os
+        file = posix.stat(path) if stat.S_ISLNK(link.st_mode) else link
+    except OSError:
+        return False
+    changed_ns = max(link.st_ctime_ns, file.st_ctime_ns)
+    return stat.S_ISREG(file.st_mode) and any(start < changed_ns < end for start, end in periods_ns)
 
 
 def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:

@@ -210,6 +210,18 @@ def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_
     assert [find_changes(tasks, number, 1) for number in range(2)] == [[False], [True]]
 
 
+@pytest.mark.parametrize("command", ["touch", "ln data", "ln -s data", "mv data"])
+def test_an_unnamed_output_that_needs_no_write_must_still_exist(record, tmp_path, command):
+    (tmp_path / "step.sh").write_text(f"{command} folder/result")
+    records = [Started(0, {}), *record("os.system('sh step.sh')")]
+    assert load(records).is_complete(("job", 0))
+    assert find_changes(load(records), 0, 1) == [False]
+
+    (tmp_path / "folder/result").unlink()
+
+    assert find_changes(load(records), 0, 1) == [True]
+
+
 def test_a_file_whose_writes_are_counted_behaves_as_usual(record):
     record(
         "open('new', 'w').write('text'); assert open('new').read() == 'text'",
