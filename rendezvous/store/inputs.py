@@ -88,7 +88,8 @@ class InputStore:
         stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves))
         if refusal := await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored)):
             return refusal
-        contents = [(block.stored, None) for block in stored.values()]
+        transient = self.transient or ()
+        contents = [(block.stored, None) for block in stored.values() if block.stored not in transient]
         lost: set[Cid] = set()
         for start in range(0, len(contents), _CHECKED_BLOCKS):
             lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
