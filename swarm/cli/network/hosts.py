@@ -110,7 +110,7 @@ def list_hosts() -> None:
         first, *others = _describe_cache(host)
         rows.append((host.place, host.cores, host.mode, first))
         rows += [(None, None, None, line) for line in others]
-    print_table(("HOST", "CORES", "MODE", "CACHE"), rows, empty="no hosts; to add one, run: swarm hosts add HOST")
+    print_table(("HOST", "CORES", "MODE", "CACHE"), rows, empty="no hosts; to add one, run: swarm hosts add PLACE")
 
 
 @hosts.command(
