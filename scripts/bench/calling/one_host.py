@@ -9,15 +9,24 @@ import statistics
 import subprocess
 import sys
 import time
+import zlib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from scripts.bench.calling import run_on_host
-from tests.acceptance.lab_hosts import open_lab
+from scripts.bench.calling.systems import ISOLATED, PACKAGES, PROGRAMS
+from scripts.bench.environments import install_package
+from tests.acceptance.lab_hosts import Lab, open_lab
 from tests.acceptance.lab_hosts.caller import Caller, open_caller
 
 HOST = "lab1"
+ADDED_HOST = "added"
+NEW_HOST = "new"
+CONVERTER = "convert_photographs.py"
+#: The programs have only these packages. scikit-learn would also load pandas and PyArrow, and hosts would get them.
+SCIKIT_LEARN = "scikit-learn==1.9.1"
+PILLOW = "pillow==13.0.0"
 
 
 class Workload(NamedTuple):
@@ -26,6 +35,7 @@ class Workload(NamedTuple):
     calls: int
     options: tuple[str, ...] = ("--no-local",)
     moves_data: bool = False
+    host: str = HOST
 
 
 WORKLOADS = {
@@ -33,6 +43,8 @@ WORKLOADS = {
     "sequential": Workload(300),
     "computation": Workload(100, ()),
     "search": Workload(0, ()),
+    "new-host": Workload(0, (), host=NEW_HOST),
+    "photographs": Workload(500, (), host=ADDED_HOST),
     "arguments": Workload(100, moves_data=True),
     "results": Workload(100, moves_data=True),
     "read": Workload(100, ("--no-local", "--read", "pieces"), moves_data=True),
@@ -58,41 +70,107 @@ def _empty_directory(directory: Path) -> None:
     directory.mkdir()
 
 
-def _measure(caller: Caller, launcher: Sequence[str], name: str, scale: float) -> tuple[float, float]:
-    """Return the times of the swarm and of the reference."""
-    workload = WORKLOADS[name]
-    first = next(_firsts)
-    calls = max(1, round(workload.calls * scale))
-    program = ["search.py"] if name == "search" else ["run_on_host.py", name, str(first), str(calls)]
-    _empty_directory(caller.directory / "pieces")
-    if workload.moves_data:
-        for number in range(first, first + calls):
-            (caller.directory / f"pieces/{number}").write_bytes(run_on_host.make_piece(number))
-    reference_s, expected = _run(caller, sys.executable, *program)
-    if workload.moves_data:
-        reference_s, _ = _run(caller, "sh", "-c", f"tar c pieces | ssh {HOST} 'tar x && rm -r pieces'")
-    took_s, found = _run(caller, *launcher, *workload.options, *program)
-    if found != expected:
-        sys.exit(f"{name} printed {found!r} instead of {expected!r}")
-    return took_s, reference_s
+def _digest_output(caller: Caller) -> list[tuple[str, int]]:
+    return [(path.name, zlib.crc32(path.read_bytes())) for path in sorted(caller.directory.glob("out/*"))]
+
+
+class _Bench:
+    """A caller on the first core, and its hosts on the last."""
+
+    def __init__(self, lab: Lab, directory: Path, cpus: Sequence[int], swarm: str) -> None:
+        self._lab = lab
+        self._cpus = cpus
+        self._swarm = swarm
+        self._caller = open_caller(lab, directory)
+        self._python = install_package("one-host", f"{SCIKIT_LEARN} {PILLOW}")
+        self._caller.variables["PATH"] = f"{self._python.parent}:{self._caller.variables['PATH']}"
+        for name in ("run_on_host.py", CONVERTER):
+            shutil.copy(PROGRAMS / name, self._caller.directory)
+
+    def measure(self, name: str, scale: float) -> dict[str, float]:
+        """Return the times of the swarm and of its references."""
+        workload = WORKLOADS[name]
+        host = self._prepare_host(workload.host)
+        program = self._prepare_program(name, max(1, round(workload.calls * scale)))
+        python_s, expected = _run(self._caller, "python", *program)
+        files = _digest_output(self._caller)
+        times = {"python": python_s}
+        if workload.moves_data:
+            times = {"ssh": _run(self._caller, "sh", "-c", f"tar c pieces | ssh {host} 'tar x && rm -r pieces'")[0]}
+        commands = {"swarm": [self._swarm, "python", "--on", host, *workload.options, *program]}
+        if name == "search":
+            python = install_package("dask-search", f"{SCIKIT_LEARN} {PACKAGES['dask']}")
+            commands["Dask"] = [
+                *ISOLATED,
+                *map(str, (python, PROGRAMS / "joblib_on_dask.py", self._cpus[-1], *program)),
+            ]
+        elif name == "photographs":
+            commands["GNU parallel"] = self._prepare_parallel(host)
+        for system, command in commands.items():
+            times[system], found = _run(self._caller, *command)
+            if found != expected:
+                sys.exit(f"with {system}, {name} printed {found!r} instead of {expected!r}")
+            if _digest_output(self._caller) != files:
+                sys.exit(f"with {system}, {name} wrote other files than with python")
+        return times
+
+    def _prepare_host(self, name: str) -> str:
+        """Return a running host. Unless it is a new one, it has a worker."""
+        if name in self._lab.hosts:
+            return name
+        host = f"{name}{len(self._lab.hosts)}" if name == NEW_HOST else name
+        os.sched_setaffinity(0, self._cpus[-1:])  # its processes inherit it
+        self._lab.add_host(host, home=host, cores=1, has_bubblewrap=True)
+        os.sched_setaffinity(0, self._cpus[:1])
+        if name == ADDED_HOST:
+            _run(self._caller, self._swarm, "hosts", "add", "--yes", host)
+        if name != NEW_HOST:
+            _run(self._caller, self._swarm, "python", "--on", host, "--no-local", *self._prepare_program("start", 1))
+        return host
+
+    def _prepare_program(self, name: str, calls: int) -> list[str]:
+        """Write a workload's files, and return the arguments of ``python``."""
+        for directory in ("photos", "pieces"):
+            _empty_directory(self._caller.directory / directory)
+        if name in ("search", "new-host"):
+            return ["search.py"]
+        if name == "photographs":
+            _run(self._caller, "python", CONVERTER, "--make", str(calls))
+            return [CONVERTER]
+        first = next(_firsts)
+        if WORKLOADS[name].moves_data:
+            for number in range(first, first + calls):
+                (self._caller.directory / f"pieces/{number}").write_bytes(run_on_host.make_piece(number))
+        return ["run_on_host.py", name, str(first), str(calls)]
+
+    def _prepare_parallel(self, host: str) -> list[str]:
+        """Give a host the converter, Pillow and the worker's Python, and return the command of GNU parallel."""
+        (packages,) = self._python.parents[1].glob("lib/*/site-packages")
+        install = "tar x && ln -sf .cache/task-swarm/hosts/python-*/bin/python3 python"
+        _run(
+            self._caller,
+            "sh",
+            "-c",
+            f"tar c {CONVERTER} -C \"$0\" PIL pillow.libs | ssh {host} '{install}'",
+            str(packages),
+        )
+        convert = f"mkdir -p out; PATH=$PWD:$PATH python {CONVERTER} {{/}}"
+        photographs = [f"photos/{path.name}" for path in self._caller.directory.glob("photos/*")]
+        options = ("--will-cite", "--controlmaster", "--sshlogin", f"1/:,1/{host}", "--trc", "out/{/}")
+        return ["parallel", *options, convert, ":::", *photographs]
 
 
 def compare_workloads(directory: Path, names: Sequence[str], *, swarm: str, scale: float, runs: int) -> None:
-    """Print the median times of some workloads on a host that already has a worker."""
+    """Print the median times of some workloads, beside each of their references."""
     cpus = sorted(os.sched_getaffinity(0))
-    os.sched_setaffinity(0, cpus[-1:])  # the lab's processes inherit it
+    os.sched_setaffinity(0, cpus[-1:])  # the jump host inherits it
     with open_lab(directory / "lab") as lab:
-        lab.add_host(HOST, cores=1, has_bubblewrap=True)
-        os.sched_setaffinity(0, cpus[:1])
-        caller = open_caller(lab, directory)
-        shutil.copy(run_on_host.__file__, caller.directory)
-        launcher = (swarm, "python", "--on", HOST)
-        _measure(caller, launcher, "start", 1)
-        print(f"{'':12}{'first run':>10}{'median':>10}{'reference':>18}{'ratio':>8}")
+        bench = _Bench(lab, directory, cpus, swarm)
+        print(f"{'':12}{'first run':>10}{'median':>10}{'reference':>23}{'ratio':>8}")
         for name in names:
-            times, references = zip(*(_measure(caller, launcher, name, scale) for _ in range(runs)), strict=True)
-            took_s = statistics.median(times)
-            reference_s = statistics.median(references)
-            reference = "ssh" if WORKLOADS[name].moves_data else "python"
-            ratio = took_s / reference_s
-            print(f"{name:12}{times[0]:8.1f} s{took_s:8.1f} s{reference:>9}{reference_s:7.1f} s{ratio:8.2f}")
+            times = [bench.measure(name, scale) for _ in range(runs)]
+            medians = {system: statistics.median(run[system] for run in times) for system in times[0]}
+            took_s = medians.pop("swarm")
+            for system, reference_s in medians.items():
+                own = f"{name:12}{times[0]['swarm']:8.1f} s{took_s:8.1f} s"
+                print(f"{own}{system:>14}{reference_s:7.1f} s{took_s / reference_s:8.2f}", flush=True)
