@@ -336,11 +336,13 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
         with open_transient(tmp_path) as api.server.inputs.transient:
             await check_readable(DATA[:4_000_000], 0)
             assert await api.server.store.get_many(list_stored(api)) == {}
+            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
             damaged = b"".join(encode_car([(LEAF, b"other data")]))
             assert (
                 await carol.post(f"/v1/jobs/{await open_job(carol)}/inputs/{REF.cid}", damaged)
             ).code == "bad_request"
         assert not (tmp_path / "transient.partial").exists()
         with open_transient(tmp_path) as api.server.inputs.transient:
+            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == [LEAF]
             await check_readable(DATA, 1)  # the ledger still lists its first leaves
         assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)
