@@ -45,7 +45,7 @@ PRELOADED_MODULES: Final = (
     ),
     # The programs import these on demand.
     *("rendezvous.dashboard.app", "rendezvous.commands.operate", "rendezvous.peer.announce"),
-    *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables"),
+    *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables", "rendezvous.robots.cache"),
     *("rendezvous.api.families.page", "rendezvous.api.reports", "rendezvous.crawler.logins"),
     *("swarm.crawler.jobs.options", "swarm.worker.login_watch"),
     *("swarm.local", "swarm.crawler.executors.crawl"),

@@ -51,7 +51,10 @@ __all__: list[str] = []
 
 def get_connections() -> Any:
     """Return ``swarm.pool.connections``, or the proxy that replaces it under ``swarm python``."""
-    return BROKER[0]() if BROKER else importlib.import_module("swarm.pool.connections")
+    if BROKER:
+        return BROKER[0]()
+    importlib.import_module("swarm.local")  # a pool's thread must not import it while the program forks or exits
+    return importlib.import_module("swarm.pool.connections")
 
 
 @attrs.frozen
