@@ -238,10 +238,9 @@ class SandboxRecorder(FileRecorder):
             uses[Use.STATUS] |= uses[Use.READ]
         for path in itertools.islice(itertools.chain(uses[Use.LISTED], uses[Use.READ]), MAX_OBSERVATIONS):
             self._checksums[zlib.crc32(os.fsencode(path.removeprefix(self._prefix).removesuffix("*")))] = None
-        items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths)}
+        items = self._list_items(uses)
         own = {(Use.WRITTEN, path) for path in self._summarize(outputs)}
-        # Too many paths for the journal must still be compared when the result arrives.
-        self._last_items = {(use, path) for use, paths in uses.items() for path in self._summarize(paths) or paths}
+        self._last_items = items
         if not self._is_complete:
             return
         if arguments is None:
@@ -346,6 +345,10 @@ class SandboxRecorder(FileRecorder):
 
     def _build_keys(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
         return tuple(build_key(use, os.fsencode(path.removeprefix(self._prefix))) for use, path in items)
+
+    def _list_items(self, uses: _Uses) -> set[tuple[Use, str]]:
+        """Keep the paths that cannot be summarized, because the caller still compares them when the result arrives."""
+        return {(use, path) for use, paths in uses.items() for path in self._summarize(paths) or paths}
 
     def _summarize(self, paths: set[str]) -> set[str]:
         """Return at most ``MAX_PATHS`` paths that cover some others, or give up."""
