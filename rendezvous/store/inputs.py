@@ -66,7 +66,7 @@ class InputStore:
         """Verify and store blocks of an input. Without its CID, each block is an input of its own.
 
         Raises:
-            ContentMismatch: A block does not match its CID.
+            ContentMismatch: A block does not match its CID. Transient leaves are not checked.
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
@@ -85,12 +85,12 @@ class InputStore:
     async def reuse(self, job: JobId, owner: str, input_cid: Cid, cids: Collection[Cid]) -> list[Cid] | Refusal:
         """Add the leaves that the owner has already uploaded to an input, and return the others."""
         leaves = [cid for cid in cids if is_raw(cid)]
-        stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves))
+        lost = self._list_expired(owner, leaves)
+        stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves, lost=lost))
         if refusal := await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored)):
             return refusal
         transient = self.transient or ()
         contents = [(block.stored, None) for block in stored.values() if block.stored not in transient]
-        lost: set[Cid] = set()
         for start in range(0, len(contents), _CHECKED_BLOCKS):
             lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
         return [cid for cid in cids if cid not in stored or stored[cid].stored in lost]
@@ -154,7 +154,7 @@ class InputStore:
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
         if self.transient is not None and is_whole:
-            names = {cid: raw_cid(self._derive_key(owner, cid)) for cid in cids}  # no block in the store has these
+            names = {cid: self._name_transient(owner, cid) for cid in cids}
             with contextlib.suppress(OSError):  # the store can free space, and explains a full disk
                 self.transient.add({names[cid]: data for cid, data in blocks})
                 return names, [], children
@@ -165,6 +165,17 @@ class InputStore:
         verify_block(cid, data)
         encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
+
+    def _list_expired(self, owner: str, cids: Collection[Cid]) -> set[Cid]:
+        """Return the transient names that earlier roots may have recorded. The store may have the same blocks."""
+        if self.transient is None:
+            return set()
+        names = (self._name_transient(owner, cid) for cid in cids)
+        return {name for name in names if name not in self.transient}
+
+    def _name_transient(self, owner: str, cid: Cid) -> Cid:
+        """Return a name that no block in the store has."""
+        return raw_cid(self._derive_key(owner, cid))
 
     def _derive_key(self, owner: str, cid: Cid) -> bytes:
         return hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256")

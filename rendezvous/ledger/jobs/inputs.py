@@ -118,14 +118,16 @@ class InputReader(Reader):
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return None if row is None else row.owner
 
-    def find_uploaded_blocks(self, owner: str, cids: Collection[Cid]) -> dict[Cid, InputBlock]:
-        """Return those of these blocks that one of an owner's jobs has."""
+    def find_uploaded_blocks(
+        self, owner: str, cids: Collection[Cid], *, lost: Collection[Cid] = ()
+    ) -> dict[Cid, InputBlock]:
+        """Return those of these blocks that one of an owner's jobs has, under a name that is not in ``lost``."""
         sql = """
             SELECT DISTINCT cid, stored, size_bytes FROM input_blocks JOIN jobs ON jobs.n = input_blocks.job
             WHERE cid IN (SELECT value FROM json_each(:cids)) AND owner = :owner
         """
         rows = self._database.rows(sql, owner=owner, cids=list(cids))
-        return {row.cid: InputBlock(row.stored, row.size_bytes) for row in rows}
+        return {row.cid: InputBlock(row.stored, row.size_bytes) for row in rows if row.stored not in lost}
 
     def find_small_inputs(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, StoredBlock]:
         """Return the root blocks of those of these inputs that a job has, unless they are larger than ``max_bytes``."""

@@ -345,4 +345,7 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
         with open_transient(tmp_path) as api.server.inputs.transient:
             assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == [LEAF]
             await check_readable(DATA, 1)  # the ledger still lists its first leaves
+            await upload(carol, await open_job(carol), DATA[:1_500_000])
+        with open_transient(tmp_path) as api.server.inputs.transient:
+            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
         assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)
