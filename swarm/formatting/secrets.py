@@ -45,8 +45,7 @@ _IN_MESSAGE: Final = (
 )
 MASK: Final = "***"
 
-#: Each begins with a literal, which makes the search fast. Code that only mentions a PEM header does not match.
-#: Each pattern follows its literal start, which is found twice as fast.
+#: The patterns by their literal starts, which are faster to find. Code that only mentions a PEM header does not match.
 _PRIVATE_KEYS: Final = {
     b"PRIVATE KEY": compile_lazily(
         rb"PRIVATE KEY(?: BLOCK)?-----(?:(?:[\r\n]|\\[rn])+[ \t]*\w|[^-]{0,100}?[A-Za-z0-9+/]{40})"

@@ -11,7 +11,6 @@ import select
 import socket
 import time
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Final
 
 import httpx
@@ -42,7 +41,9 @@ class LoopbackTransport(httpx.BaseTransport):
             try:
                 response.begin()
                 is_unsized = response.length is None and not response.chunked
-                if is_unsized and response.status == HTTPStatus.OK and not response.peek(1):
+                if is_unsized and "Content-Length" in response.headers:
+                    raise http.client.HTTPException("the response has an invalid length")
+                if is_unsized and not response.peek(1):
                     raise http.client.IncompleteRead(b"")  # it takes the end of the input for the end of the headers
             except BaseException:
                 response.close()

@@ -39,7 +39,19 @@ def test_requests_share_a_connection_until_the_server_closes_it() -> None:
         assert [http.send("GET", "/") for _ in range(5)] == [b"one", b"", b"two", b"end", b"new"]
 
 
-@pytest.mark.parametrize("response", [b"", b"SSH-2.0\r\n", SIZED[:17], SIZED[:-2], SIZED + b"on", CHUNKED])
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"",
+        b"SSH-2.0\r\n",
+        SIZED[:17],
+        SIZED[:-2],
+        SIZED + b"on",
+        CHUNKED,
+        b"HTTP/1.1 201 Created\r\n",
+        SIZED.replace(b"3", b"3, 3") + b"on",
+    ],
+)
 def test_an_incomplete_response_is_an_error(response: bytes) -> None:
     with serve([response], [SIZED + b"new"]) as http:
         with pytest.raises(ApiUnreachable):
