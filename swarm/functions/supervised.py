@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarm.content.environment import EARLIER_CALL, Clearance, EnvironmentReport, Kind, Supervision
+from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, Clearance, EnvironmentReport, Kind, Supervision
 from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
@@ -207,7 +207,9 @@ class SupervisedObserver(Reporter):
     def _share_temporary(self) -> None:
         """Let calls use the caller's temporary directory. Imports do not, because their changes there are undone."""
         surroundings = self._surroundings
-        if self._clearance and self._clearance.temporary and surroundings.is_fetching and surroundings.is_sandbox:
+        if not (self._clearance and self._clearance.temporary and surroundings.is_fetching and surroundings.is_sandbox):
+            return
+        if os.path.basename(tempfile.gettempdir()) == TEMPORARY_NAME:  # an initializer may have chosen another
             os.environ["TMPDIR"] = tempfile.tempdir = self._clearance.temporary
             self._update_temporary()
 

@@ -76,6 +76,11 @@ class Offer(msgspec.Struct, frozen=True):
                 return reason
         return None
 
+    def has_temporary_directory(self) -> bool:
+        """Return whether hosts may use the directory of ``tempfile``. It may be hidden, as ``~/.cache/tmp`` is."""
+        paths = (tempfile.gettempdir(), os.path.realpath(tempfile.gettempdir()))
+        return not any(self.check(path) or self.check_parents(path) for path in paths)
+
 
 @functools.cache
 def build_offer(directory: str) -> Offer:

@@ -104,7 +104,7 @@ class OwnHosts(OtherMachines):
             if self.gaps is not None:
                 self.gaps.exclude_worker = self._exclude_others
         elif self.gaps is not None:
-            self.gaps.may_share_temporary = True
+            self.gaps.may_share_temporary = offer.has_temporary_directory()
         self.layout = msgspec.structs.replace(self.layout, offered=paths)
 
     def _exclude_others(self, result: Result, bundle: Bundle) -> bool:

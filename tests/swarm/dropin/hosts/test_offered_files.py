@@ -150,6 +150,13 @@ def test_only_the_programs_own_directories_are_writable(home, monkeypatch):
     assert [name for name in names if not layout.is_read_only(f"{home}/{name}")] == writable
 
 
+@pytest.mark.parametrize(("name", "is_offered"), [("scratch", True), (".cache/tmp", False)])
+def test_a_hidden_temporary_directory_is_not_offered(home, monkeypatch, name, is_offered):
+    monkeypatch.setattr("tempfile.tempdir", str(home / name))
+
+    assert offer.build_offer(os.getcwd()).has_temporary_directory() == is_offered
+
+
 def test_a_listing_and_a_status_fetch_no_content(home):
     Path("table").write_bytes(b"x" * 100_000)
     host = Host(home)
