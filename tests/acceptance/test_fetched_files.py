@@ -237,9 +237,9 @@ print({value for value, _ in values})
 def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(caller):
     run(caller, "--on", "box", "compiled.py", "../value", files={"compiled.py": COMPILED, "../value": "old"})
 
-    done = run(caller, "--on", "box", "--resume", "compiled.py", "../value", files={"../value": "new"})
+    done = run(caller, "--on", "box", "--resume", "compiled.py", "../value", files={"../value": ""})
 
-    assert done.stdout == "{b'new'}\n", done.stderr
+    assert done.stdout == "{b''}\n", done.stderr
 
 
 OMITTED = """

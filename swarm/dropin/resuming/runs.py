@@ -11,7 +11,7 @@ import os
 import random
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeGuard
 
 import attrs
@@ -149,12 +149,13 @@ class Runs:
         return next(iter(min(differences, key=len, default=())), None)
 
     def list_unrecorded_changes(
-        self, run: int, shared: Sequence[str], directories: Iterable[str] = (_DIRECTORY,)
+        self, run: int, shared: Sequence[str], directories: Sequence[str] = (_DIRECTORY,)
     ) -> set[bytes]:
         """Return the files in some directories that were changed after a run, and that nothing compares."""
         changed = iter_changed(directories, self._pauses[run + 1 :])
+        named = set(map(os.fsencode, directories))
         # tee empties its file before the program starts.
-        paths = {path for path in changed if identify(path, math.inf).size_bytes > 0}
+        paths = {path for path in changed if path in named or identify(path, math.inf).size_bytes > 0}
         if paths:
             paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
