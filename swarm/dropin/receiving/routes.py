@@ -219,10 +219,10 @@ class Outcomes:
         return read_environment(self.result) or EnvironmentReport(OWN_PYTHON)
 
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
+        if self.verdict.gaps.get(index) is _PRINTED_PATH:  # ``judge_task`` has not seen the output
+            gaps.router.keep_call(self._route.name, _PRINTED_PATH)
         is_void = gaps.router.is_spoiled(self._route.name) or self.verdict.find_gap(index) is not None
         if is_void and gaps.can_repeat(self.result, index):
-            if self.verdict.gaps.get(index) is _PRINTED_PATH:  # ``judge_task`` has not seen the output
-                gaps.router.keep_call(self._route.name, _PRINTED_PATH)
             raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:
