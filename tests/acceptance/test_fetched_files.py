@@ -243,20 +243,30 @@ def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read
 
 
 OMITTED = """
-import multiprocessing, os
+import contextlib, multiprocessing, os, pathlib
 
-for function, argument in ((os.path.exists, "out/.env"), (os.listdir, os.path.expanduser("~"))):
-    with multiprocessing.Pool() as pool:
-        pool.apply(function, [argument])
+def read(path):
+    with contextlib.suppress(OSError):
+        return path.read_bytes()
+
+home = pathlib.Path.home()
+with multiprocessing.Pool() as pool:
+    print(sorted(pool.apply(os.listdir, [home])) == sorted(os.listdir(home)), pool.apply(read, [home / ".style"]))
+with multiprocessing.Pool() as pool:
+    pool.apply(os.path.exists, ["out/.env"])
 """
 
 
-def test_a_call_that_would_see_omitted_files_has_a_gap(caller):
-    done = run(caller, "--on", "box", "--no-local", "omitted.py", files={"omitted.py": OMITTED, "out/.env": "SCALE=3"})
+def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a_gap(caller, monkeypatch):
+    monkeypatch.setitem(caller.variables, "HOME", str(caller.directory.parent / "home"))
+    files = {"omitted.py": OMITTED, "out/.env": "SCALE=3", "../home/.style": "wide"}
+
+    done = run(caller, "--on", "box", "--no-local", "omitted.py", files=files)
 
     notices = " ".join(done.stderr.split())
+    assert done.stdout == "True None\n", done.stderr
     assert ".env: it may have credentials" in notices
-    assert "~: it has hidden files" in notices
+    assert "~/.style: it is hidden" in notices
 
 
 TEMPORARY = """

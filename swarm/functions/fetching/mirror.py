@@ -76,6 +76,8 @@ class Mirror:
         self._revealed: Final[set[str]] = set()
         #: The dotenv files that the caller has, and why each has been left out.
         self._concealed: Final[dict[str, str]] = {}
+        #: The hidden files of the caller's home. They appear in its listing, but cannot be opened.
+        self._stand_ins: Final[dict[str, Node]] = {}
         #: The paths that the process had from the start, and that stay as they are.
         self._own: Final[set[str]] = set()
         #: Those that its initializer has written, and the large files that it shares with other processes.
@@ -109,12 +111,16 @@ class Mirror:
         paths = self._resolve(path, need, follows_link=follows_link)
         path = paths[-1]
         if not self._covers(path):
+            node = self._stand_ins.get(path)
+            if node is not None and (need is not Need.STATUS or not node.is_file):
+                raise Withheld(path, node.refusal)
             return paths
         self._used.add(path)
         self._check_refusal(path, need)
         if operation in (Operation.LIST, Operation.REMOVE, Operation.REMOVE_DIRECTORY):
             self._reveal(path)
             self._list(path)
+            self._add_stand_ins(path)
         self._prepare_file(path, operation, is_command=is_command)
         if operation not in READING:
             self._keep_original(path)
@@ -122,17 +128,11 @@ class Mirror:
             self._last_used[path] = self._versions[path]
         return paths
 
-    def check_omissions(self, path: str, operation: Operation) -> None:
-        """Raise ``Withheld`` if a prepared path looks different here, because the caller keeps a file out of sight."""
-        if not self._covers(path):
-            return
-        if operation is Operation.LIST and self._versions[path].is_directory:
-            members = self._catalogue.find(self._strip(path), Need.MEMBERS).members or {}
-            paths = (f"{path}/{os.fsdecode(name)}" for name in members)
-            if not all(self._covers(member) or os.path.lexists(member) for member in paths):
-                raise Withheld(path, "it has hidden files, and the host has its own")
-        elif path in self._concealed and not os.path.lexists(path):
-            raise Withheld(path, self._concealed[path])
+    def find_concealed(self, path: str) -> Withheld | None:
+        """Return the reason why a prepared path is missing although the caller has it, if that is so."""
+        if path in self._concealed and not os.path.lexists(path):
+            return Withheld(path, self._concealed[path])
+        return None
 
     def list_modules(self, directory: str) -> None:
         """Complete a directory for the import system. In a withheld one, that finds only the bundle's modules."""
@@ -349,6 +349,21 @@ class Mirror:
             self._compare(member)
         self._set_version(path, node)
         self._listed.add(path)
+
+    def _add_stand_ins(self, directory: str) -> None:
+        """Complete a listing with the withheld names that are not mirrored, because the host may have its own."""
+        if not self._versions[directory].is_directory:
+            return
+        members = self._catalogue.find(self._strip(directory), Need.MEMBERS).members or {}
+        for name, node in members.items():
+            path = f"{directory}/{os.fsdecode(name)}"
+            if not node.refusal or self._covers(path) or os.path.lexists(path):
+                continue
+            if node.is_directory:  # the caller judges what calls miss there
+                os.mkdir(path)
+            else:
+                with _rewrite(path, node):
+                    self._stand_ins[path] = node
 
     def _write_placeholder(self, path: str, node: Node) -> None:
         _remove(path)  # another process or a scratch file may have a link to the content

@@ -74,11 +74,9 @@ class Fetches:
             follows_link = not name.startswith(_ON_LINK_ITSELF)
             *passed, real = self._mirror.prepare(path, wanted, follows_link=follows_link, is_command=is_command)
             links += passed
-            if role == Role.PROGRAM and not self._record.state.is_importing:
-                try:
-                    self._mirror.check_omissions(real, operation)
-                except Withheld as exc:  # the system call itself is harmless
-                    self._note_failure(exc, exc.path)
+            is_call = role == Role.PROGRAM and not self._record.state.is_importing
+            if is_call and (withheld := self._mirror.find_concealed(real)):
+                self._note_failure(withheld, real)
         return links
 
     def _is_search(self, operation: Operation, path: str) -> bool:
