@@ -31,9 +31,6 @@ class Stamp(NamedTuple):
     changed_ns: int = 0
     inode: int = 0
 
-    def is_current(self, path: str) -> bool:
-        return self == Stamp._make(_STAMP_FIELDS(os.stat(path)))
-
     def build_entry(self, path: str) -> Entry:
         return build_entry(path, self.mode, self.size_bytes, self.modified_ns)
 

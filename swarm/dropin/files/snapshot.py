@@ -26,9 +26,9 @@ from swarm.content.manifest import ContentRef
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.uploads import upload_leaves
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ConfigurationError
 from swarm.formatting.sizes import format_bytes
-from swarm.model import Cid, JobId, RefusalCode
+from swarm.model import Cid, JobId
 from swarm.privacy.files import Decision, decide_file
 from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets
 
@@ -75,8 +75,6 @@ class Snapshot:
         check_size(total_bytes)
         self.decisions: Final[dict[str, Decision]] = {}
         self._runs: Final[list[tuple[_Run, _Blocks]]] = []
-        #: The files that have a run of their own, and whose stamps would show a change since they were hashed.
-        self._settled: Final[set[str]] = set()
         file = get_cache_file("snapshots", [_CACHE_FORMAT, *roots])
         cached = read_cache_file(file, dict[str, _Blocks]) or {}
         current = {}
@@ -88,8 +86,6 @@ class Snapshot:
             blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
             if is_cacheable:
                 current[key] = blocks
-                if len(run) == 1:
-                    self._settled.add(run[0][0])
             self._runs.append((run, blocks))
             self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
             done_bytes += sum(size_bytes for _, size_bytes in blocks.leaves)
@@ -103,25 +99,16 @@ class Snapshot:
         leaves = [Link(*leaf) for _, blocks in self._runs for leaf in blocks.leaves]
         if not leaves:
             return client.upload_input(job, b"")
-        report_sent = functools.partial(report, "Sending")
-        try:
-            return upload_leaves(client, job, leaves, self._read_missing, report_sent)
-        except ApiError as exc:
-            if exc.code != RefusalCode.BAD_REQUEST:
-                raise
-        self._settled.clear()  # a mapped file can change without its stamp, and only hashing finds out which one has
-        return upload_leaves(client, job, leaves, self._read_missing, report_sent)
+        return upload_leaves(client, job, leaves, self._read_missing, functools.partial(report, "Sending"))
 
     def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
         for run, blocks in self._runs:
             if missing.isdisjoint(cid for cid, _ in blocks.leaves):
                 continue
-            path, stamp = run[-1]
             for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
                 if cid in missing:
-                    is_unchanged = path in self._settled and stamp.is_current(path)  # its receiver verifies it anyway
-                    if not is_unchanged and raw_cid(leaf) != cid:
-                        raise OSError(f"{path} or a file beside it changed while it was being sent")
+                    if raw_cid(leaf) != cid:
+                        raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
                     missing.remove(cid)
                     yield cid, leaf
 

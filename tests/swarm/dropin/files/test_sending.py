@@ -1,19 +1,16 @@
 """What is sent of the shared files, and when."""
 
-import mmap
 import os
 import random
 import subprocess
 
 import pytest
 
-from swarm.content.cid import is_raw, raw_cid
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout, check_paths
-from swarm.dropin.files.snapshot import Snapshot, is_settled
+from swarm.dropin.files.snapshot import Snapshot
 from swarm.dropin.files.tracking import Tracker
-from swarm.errors import ApiError, ConfigurationError
-from tests.acceptance.harness import until
+from swarm.errors import ConfigurationError
 from tests.package_index import write_files
 
 KEY = "-----BEGIN PRIVATE KEY-----\nSECRET"
@@ -27,8 +24,6 @@ class Root:
         return [cid for cid in sizes if cid not in self.blocks]
 
     def _upload_blocks(self, _job, _root, blocks):
-        if any(is_raw(cid) and raw_cid(data) != cid for cid, data in blocks):
-            raise ApiError("bad_request", "a block does not match its CID")
         self.blocks.update(blocks)
         self.received += b"".join(data for _, data in blocks)
 
@@ -140,18 +135,3 @@ def test_writes_within_a_map_are_found(data):
     changed = tracker.find_changes(1, [{"file": data / "named"}])
     assert changed == {f"{data}/new", f"{data}/new/own", f"{data}/named"}
     assert tracker.find_changes(2, ()) == {f"{data}/unnamed"}
-
-
-@pytest.mark.parametrize("is_mapped", [False, True])
-def test_a_large_file_that_changes_before_its_upload_is_named(data, is_mapped):
-    path = data / "large.bin"
-    path.write_bytes(bytes(2_000_000))
-    layout = build_layout([str(data)])
-    with path.open("r+b", buffering=0) as file, mmap.mmap(file.fileno(), 0) as mapped:
-        mapped[0] = 1  # later writes to this page leave the file's times unchanged
-        stamps = Listing(layout, layout.shared).stamps
-        until(lambda: is_settled(stamps[str(path)]), "a settled file")
-        snapshot = Snapshot(layout.shared, stamps, lambda *_: None)
-        (mapped if is_mapped else file).write(b"CHANGED")
-        with pytest.raises(OSError, match=r"large\.bin or a file beside it changed"):
-            snapshot.upload(Root(), "job", lambda *_: None)
