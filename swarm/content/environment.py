@@ -115,6 +115,8 @@ class Kind(enum.StrEnum):
     RELOCATED = "relocated"
     #: A file in ``__pycache__`` that a call has written other than by an import.
     BYTECODE = "bytecode"
+    #: On an added host, a temporary file that a call has not removed.
+    LEFTOVER = "leftover"
 
 
 #: A kind and a name. Later releases may add kinds.
@@ -130,7 +132,7 @@ class Clearance(msgspec.Struct, frozen=True):
     variables: frozenset[int] | None = None
     #: The result of its ``identify_machine``.
     machine: str = ""
-    #: Its directory for temporary files, once a result has named one. Calls on added hosts then use that.
+    #: Its directory for temporary files, once a call has left one. Calls on added hosts then use that.
     temporary: str = ""
 
     def may_have(self, variable: str) -> bool:

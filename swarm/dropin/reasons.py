@@ -290,6 +290,11 @@ TEMPORARY_RESULT: Final = Obstacle(
     "its result names a temporary file",
     "To let workers help, set TMPDIR to a directory that you share with --files.",
 )
+TEMPORARY_LEFTOVER: Final = Obstacle(
+    TEMPORARY_RESULT.kind,
+    "it left a temporary file on its host:\n  {}",
+    "Remove it in the call, or write it below the working directory.",
+)
 CHANGED_ARGUMENT: Final = Obstacle(
     "argument",
     "its chunk shares an object that a worker may have changed",

@@ -173,6 +173,8 @@ class SupervisedObserver(Reporter):
 
     def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
         findings, self._supervision = self._supervisor.end_task()
+        if isinstance(self._view, FetchingView) and not self._view.has_calls:  # its files serve the process
+            findings = [one for one in findings if one.kind is not Kind.LEFTOVER]
         for kind, name, call in findings:
             self._call = call
             if kind is Kind.ALL_VARIABLES:

@@ -272,26 +272,30 @@ def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a
 TEMPORARY = """
 import multiprocessing, os, pathlib, tempfile, time
 
+def start():
+    global scratch
+    scratch = tempfile.NamedTemporaryFile()
+
 def write(number):
     time.sleep(0.2)
     with tempfile.TemporaryDirectory(), tempfile.NamedTemporaryFile("w", delete=False) as file:
         file.write(str(number))
-    return pathlib.Path(file.name), os.getppid()
+    return os.path.basename(file.name), os.getppid()
 
 parents = set()
 deadline = time.monotonic() + 120
-with multiprocessing.Pool() as pool:
+with multiprocessing.Pool(initializer=start) as pool:
     while len(parents) < 2:
         assert time.monotonic() < deadline
-        for number, (path, parent) in enumerate(pool.map(write, range(40), 1)):
+        for number, (name, parent) in enumerate(pool.map(write, range(40), 1)):
+            path = pathlib.Path(tempfile.gettempdir(), name)
             assert (path.read_text(), path.stat().st_mode & 0o777) == (str(number), 0o600)
-            assert str(path.parent) == tempfile.gettempdir()
             path.unlink()
             parents.add(parent)
 """
 
 
-def test_the_temporary_files_that_results_name_come_back(caller):
+def test_the_temporary_files_that_calls_leave_come_back(caller):
     done = run(caller, "--on", "box", "parts.py", files={"parts.py": TEMPORARY})
 
     assert done.returncode == 0, done.stderr

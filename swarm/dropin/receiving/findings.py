@@ -53,6 +53,7 @@ _MAX_REMEMBERED: Final = 10_000
 #: These need no comparison with this machine.
 _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
     Kind.BYTECODE: reasons.WRITTEN_BYTECODE,
+    Kind.LEFTOVER: reasons.TEMPORARY_LEFTOVER,
     Kind.REFUSED: reasons.PRIVATE_FILE,
     Kind.RELOCATED: reasons.RELOCATED_PATH,
     Kind.UNFETCHED: reasons.UNFETCHED_FILE,

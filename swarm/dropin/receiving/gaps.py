@@ -91,7 +91,7 @@ class Gaps:
         self._confirmed: Final[set[tuple[str, str]]] = set()
         #: The versions of the bundles whose processes have missed something.
         self._tainted: Final[set[ContentRef]] = set()
-        #: The version whose result first named a temporary file.
+        #: The version whose call first left a temporary file.
         self._before_temporary: ContentRef | None = None
 
     def can_repeat(self, result: Result, index: int = 0) -> bool:
@@ -123,7 +123,7 @@ class Gaps:
 
     def _repair(self, gap: Obstacle, result: Result, bundle: Bundle, used: ContentRef) -> bool:
         """Try to spare further attempts a gap, and return whether workers should repeat this one."""
-        if gap is not reasons.TEMPORARY_RESULT or not self.may_share_temporary:
+        if gap.kind != reasons.TEMPORARY_RESULT.kind or not self.may_share_temporary:
             return gap.kind in _FILE_KINDS and self.exclude_worker(result, bundle)
         if self._before_temporary is None:
             self._before_temporary = used

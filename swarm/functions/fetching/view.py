@@ -41,6 +41,11 @@ class FetchingView(View):
         self._calls: dict[int, Versions] = {}
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
+    @property
+    def has_calls(self) -> bool:
+        """Whether the task has run calls, and not only an initializer."""
+        return bool(self._calls)
+
     def attach(
         self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], has_written: Callable[[], bool]
     ) -> None:

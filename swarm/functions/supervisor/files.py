@@ -68,6 +68,7 @@ class Uses(NamedTuple):
 class _Created(NamedTuple):
     call: int
     is_scratch: bool
+    is_library: bool
 
 
 class Files:
@@ -295,7 +296,7 @@ class Files:
         return event.is_private or event.is_library or name.startswith(".")
 
     def _add_created(self, event: Event) -> None:
-        self._created[event.path] = _Created(self._record.state.call, self._is_scratch(event))
+        self._created[event.path] = _Created(self._record.state.call, self._is_scratch(event), event.is_library)
         if not self._record.state.is_importing:  # the program has done the same on the caller
             self._new.add(event.path)
 
@@ -307,8 +308,7 @@ class Files:
         name = surroundings.shorten(path)
         is_private = surroundings.locate(path) is Zone.PRIVATE
         if created.is_scratch or (is_private and name.startswith(TEMPORARY)):
-            if not surroundings.is_sandbox:  # the caller knows a sandbox's directory for those
-                yield Kind.SCRATCH, f"{identify_file(path)} {path}"
+            yield from self._describe_temporary(path, created)
         elif surroundings.is_cache(path) or (is_private and "/." in name):
             return
         elif not (_has_file(path) or self._record.state.is_stopped):  # a repetition on this host would find it
@@ -320,6 +320,15 @@ class Files:
             directory = os.path.dirname(path)
             yield Kind.HOST_PATH, f"{identify_file(directory)} {directory}"
             yield Kind.HOST_OUTPUT, f"{identify_file(directory)} {directory}"
+
+    def _describe_temporary(self, path: str, created: _Created) -> Iterator[tuple[Kind, str]]:
+        if not self._surroundings.is_sandbox:  # the caller knows a sandbox's directory for those
+            yield Kind.SCRATCH, f"{identify_file(path)} {path}"
+        # The program may find it by its prefix, or through another file.
+        name = self._surroundings.shorten(path)
+        is_visible = name.startswith(TEMPORARY) and "/." not in name
+        if self._surroundings.is_fetching and is_visible and not created.is_library and _has_file(path):
+            yield Kind.LEFTOVER, name
 
     def _iter_missed(self) -> Iterator[Finding]:
         counts: collections.Counter[str] = collections.Counter()
