@@ -130,6 +130,14 @@ def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, pat
     assert ("swarm hosts add other" in done.stderr) == ("other" in options)
 
 
+def test_a_sandbox_without_a_network_has_the_public_certificates(caller):
+    path = "/etc/ssl/certs/ca-certificates.crt"
+
+    done = run(caller, "--on", "box", "--no-local", "reader.py", path, files={"reader.py": READER})
+
+    assert "BEGIN CERTIFICATE" in done.stdout, done.stderr
+
+
 DEPENDENT = """
 import multiprocessing, os, pathlib, py_compile
 

@@ -42,6 +42,8 @@ _SYSTEM_PATHS: Final = (
 _PREFIX_PATHS: Final = ("lib", "lib64", "share/zoneinfo", "ssl/cacert.pem", "ssl/cert.pem")
 #: Without the network, only the sandbox's own names resolve.
 _HOSTS_FILE: Final = Path(__file__).with_name("hosts")
+#: ``SSL_CERT_FILE`` often names these public certificates, and HTTP clients load them even if they never connect.
+_CA_BUNDLE: Final = "/etc/ssl/certs/ca-certificates.crt"
 _NETWORK_PATHS: Final = (
     *("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf", "/etc/services"),
     *("/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/cert.pem", "/etc/ssl/certs"),
@@ -229,6 +231,8 @@ class Sandbox:
         if not python.executable.startswith("/usr/"):
             yield python.executable
             yield from (os.path.join(python.prefix, path) for path in _PREFIX_PATHS)
+        if NETWORK not in self.grants:
+            yield _CA_BUNDLE
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
 
