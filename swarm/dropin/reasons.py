@@ -227,8 +227,8 @@ WITHHELD_FILE: Final = Obstacle(
 )
 PRIVATE_FILE: Final = Obstacle(
     Kind.REFUSED,
-    "it needs a file that added hosts do not get:\n\t{}",
-    "To send it, name it with --read, and share the rest with --files, as in: --files . --read .settings",
+    "it needs a file that added hosts do not get:\n\t{0}: {1}",
+    "To send it with the working directory, add: --files . --read {0}",
 )
 UNFETCHED_FILE: Final = Obstacle(Kind.UNFETCHED, "a file did not reach its host:\n\t{}")
 CHANGED_INPUT: Final = Obstacle(

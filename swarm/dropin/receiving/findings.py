@@ -164,6 +164,13 @@ def _describe_withheld(path: Path) -> Obstacle:
     return gap
 
 
+def _describe_certain(kind: str, name: str) -> Obstacle:
+    if kind != Kind.REFUSED:
+        return _CERTAIN_GAPS[kind].about(name)
+    path, _, reason = name.partition(": ")
+    return reasons.PRIVATE_FILE.about(shell.quote(show_path(os.path.expanduser(path))), reason)
+
+
 def _rank(gap: Obstacle) -> tuple[bool, bool]:
     """Put a lost output first. A missing path comes last, because the remedy for another gap may cover it."""
     return not gap.loses_output, gap.kind is Kind.PATH
@@ -175,7 +182,7 @@ def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> O
     if kind == Kind.NETWORK:
         return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
     if kind in _CERTAIN_GAPS:
-        return _CERTAIN_GAPS[kind].about(escape_line(name))
+        return _describe_certain(kind, escape_line(name))
     if kind in _HOST_JUDGES:
         identity, _, path = name.partition(" ")
         return _HOST_JUDGES[kind](identity, path)
