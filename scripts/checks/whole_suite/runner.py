@@ -144,7 +144,7 @@ class Runner:
             process = psutil.Popen(
                 command, cwd=study, env=self._list_variables(lab), stdin=stdin, stdout=out, stderr=err
             )
-        exit_code = _wait(process, slowdown, lab)
+        exit_code = _wait(process, slowdown)
         took_s = time.monotonic() - started_at
         paths = [path for path in list_files(self._home) if path.name != program.log]
         files = {os.path.relpath(path, study): digest_files([path]) for path in paths}
@@ -157,29 +157,15 @@ class Runner:
         return Run(exit_code, text, errors.read_text(), files, took_s)
 
 
-def _wait(program: psutil.Popen, slowdown: float, lab: Lab | None) -> int:
-    restored_at = 0.0
+def _wait(program: psutil.Popen, slowdown: float) -> int:
     deadline = time.monotonic() + _TIMEOUT_S
     while program.poll() is None and time.monotonic() < deadline:
         time.sleep(_SLICE_S)
-        if lab is not None and time.monotonic() - restored_at > 1:
-            restored_at = time.monotonic()
-            _restore_priority(lab)
         if slowdown > 1:
             _pause_pool(program, (slowdown - 1) * _SLICE_S)
     if program.poll() is None:
         program.kill()
     return int(program.wait())
-
-
-def _restore_priority(lab: Lab) -> None:
-    """Undo the low priority of the host's calls. Unlike a real host, this one competes for the caller's cores."""
-    for process in psutil.Process(lab.hosts["lab1"].pid).children(recursive=True):
-        with contextlib.suppress(OSError, psutil.Error):
-            if process.nice():
-                for thread in process.threads():
-                    os.setpriority(os.PRIO_PROCESS, thread.id, 0)
-                Path(f"/proc/{process.pid}/autogroup").write_text("0")
 
 
 def _pause_pool(program: psutil.Popen, pause_s: float) -> None:
