@@ -30,6 +30,7 @@ class Program(NamedTuple):
         log: A file with timestamps, which is not compared.
         is_ordered: Under ``python``, its lines always have the same order.
         raster: A GeoTIFF whose tiles are stored in the order in which calls finish. Its profile and pixels count.
+        counts_cores: It uses no pool if it has one core, so only its children are confined to that.
     """
 
     name: str
@@ -41,10 +42,18 @@ class Program(NamedTuple):
     log: str | None = None
     is_ordered: bool = True
     raster: str | None = None
+    counts_cores: bool = False
 
 
 PROGRAMS = (
-    Program("deeptools", "genomics", Files.COMPILED, "bamCoverage -b reads.bam -o depth.bg -of bedgraph -bs 5 -p 4", 4),
+    Program(
+        "deeptools",
+        "genomics",
+        Files.COMPILED,
+        "bamCoverage -b reads.bam -o depth.bg -of bedgraph -bs 5 -p 4",
+        4,
+        counts_cores=True,
+    ),
     Program(
         "rio_color",
         "geography",

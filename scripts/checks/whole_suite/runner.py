@@ -144,6 +144,8 @@ class Runner:
             process = psutil.Popen(
                 command, cwd=study, env=self._list_variables(lab), stdin=stdin, stdout=out, stderr=err
             )
+        if program.counts_cores:
+            process.cpu_affinity(list(range(psutil.cpu_count() or 1)))
         exit_code = _wait(process, slowdown)
         took_s = time.monotonic() - started_at
         paths = [path for path in list_files(self._home) if path.name != program.log]
@@ -161,11 +163,20 @@ def _wait(program: psutil.Popen, slowdown: float) -> int:
     deadline = time.monotonic() + _TIMEOUT_S
     while program.poll() is None and time.monotonic() < deadline:
         time.sleep(_SLICE_S)
+        _confine_children(program)
         if slowdown > 1:
             _pause_pool(program, (slowdown - 1) * _SLICE_S)
     if program.poll() is None:
         program.kill()
     return int(program.wait())
+
+
+def _confine_children(program: psutil.Popen) -> None:
+    cpus = sorted(os.sched_getaffinity(0))
+    with contextlib.suppress(psutil.Error):  # a process has just ended
+        if program.cpu_affinity() != cpus:
+            for child in program.children():
+                child.cpu_affinity(cpus)
 
 
 def _pause_pool(program: psutil.Popen, pause_s: float) -> None:
