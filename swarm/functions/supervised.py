@@ -29,7 +29,7 @@ from swarm.functions.supervisor.client import Supervisor
 from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.view import View
-from swarm.functions.wrappers import Wrapper, hide_frame, is_library
+from swarm.functions.wrappers import Announcer, Wrapper, find_caller, hide_frame, is_library
 
 __all__: list[str] = []
 
@@ -169,7 +169,14 @@ class SupervisedObserver(Reporter):
         return replace(report, supervision=supervision)
 
     def _watch_functions(self) -> list[Wrapper]:
+        if isinstance(self._view, FetchingView):
+            return [Announcer(os.mkdir, functools.partial(self._note_directory, self._view))]
         return []
+
+    def _note_directory(self, view: FetchingView, path: Any, *_args: object, **_options: object) -> None:
+        """Tell the program's own directories from libraries' caches, which system calls do not."""
+        if self._is_own(find_caller()):
+            view.claim_directory(os.fsdecode(path))
 
     def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
         findings, self._supervision = self._supervisor.end_task()

@@ -42,7 +42,14 @@ class UnsharedFiles:
         self._skipped: Final = {*(top + path for path in RESERVED_PATHS), *layout.shared, *read_mounts()}
         self._stamps: Final[dict[str, tuple[int, ...]]] = {}
         self._outputs: Final[set[str]] = set()
+        self._claimed: Final[set[str]] = set()
         self.discard_changes()
+
+    def claim(self, directory: str) -> None:
+        """Search a directory that the program's own code creates, even if it is among libraries' caches."""
+        is_hidden = directory.startswith(f"{self._layout.home}/.") and not self.is_fetched(directory)
+        if is_hidden and not self._is_scratch(directory, set(_list_scratch_variables())):
+            self._claimed.add(directory)
 
     def discard_changes(self) -> None:
         """Ignore what was written since the last search."""
@@ -93,7 +100,7 @@ class UnsharedFiles:
 
     def _walk(self, *, known: Collection[str] = (), with_scratch: bool = False) -> Iterator[tuple[str, os.stat_result]]:
         scratch = {self._temporary, tempfile.tempdir, *_list_scratch_variables()}
-        pending = [self._top]
+        pending = [self._top, *self._claimed]
         while pending:
             directory = pending.pop()
             for entry in _list_directory(self._upper + directory or "/"):

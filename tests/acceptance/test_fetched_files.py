@@ -309,3 +309,26 @@ def test_the_temporary_files_that_calls_leave_come_back(caller):
 
     assert done.returncode == 0, done.stderr
     assert "temporary" not in done.stderr
+
+
+CACHED = """
+import multiprocessing, os, pathlib, shutil
+
+def save():
+    os.system("mkdir -p ~/.cache/tool && echo 1 > ~/.cache/tool/index")
+    directory = pathlib.Path.home() / ".cache/survey"
+    directory.mkdir(parents=True, exist_ok=True)
+    shutil.copy("cached.py", directory / "part")
+
+with multiprocessing.Pool() as pool:
+    pool.apply(save)
+"""
+
+
+@pytest.mark.parametrize("host", ["box", "strict"])
+def test_a_file_in_the_programs_own_cache_is_an_output(caller, host):
+    done = run(caller, "--on", host, "--no-local", "cached.py", files={"cached.py": CACHED})
+
+    assert "Traceback" not in done.stderr
+    assert ".cache/survey/part" in done.stderr
+    assert "tool" not in done.stderr

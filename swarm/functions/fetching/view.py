@@ -54,6 +54,9 @@ class FetchingView(View):
         self._unshared.is_fetched = is_shared
         self._has_written = self._unshared.has_written = has_written
 
+    def claim_directory(self, path: str) -> None:
+        self._unshared.claim(os.path.abspath(path))
+
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         arguments = [data if len(data) <= MAX_ARGUMENT_BYTES else b"" for data in arguments]
         self._call_mirror("begin_task", submitted_ns, arguments)
