@@ -83,13 +83,18 @@ class Bucket:
 
     def get_object(self, name: str, **options: str) -> bytes | None:
         """Return an object's content, or None if the bucket exists but the object does not."""
+        from botocore.exceptions import ClientError
+
         with self._translate_errors():
             try:
                 response = self._client.get_object(Bucket=self._name, Key=self._prefix + name, **options)
-            except self._client.exceptions.NoSuchKey:
-                return None
-            except self._client.exceptions.ClientError as exc:
-                if exc.response["Error"].get("Code") == "InvalidRange":  # the object was truncated
+            except ClientError as exc:
+                # A client creates its exception classes on first use, without a lock. Threads that fail at the same
+                # time can get different classes for one error, so only the code identifies it.
+                code = exc.response["Error"].get("Code")
+                if code == "NoSuchKey":
+                    return None
+                if code == "InvalidRange":  # the object was truncated
                     return b""
                 raise
             return bytes(response["Body"].read())

@@ -14,6 +14,8 @@ from random import Random
 from typing import Any
 
 import pytest
+from botocore.client import BaseClient
+from botocore.errorfactory import ClientExceptionsFactory
 
 from rendezvous.directory import open_directory
 from rendezvous.ledger.backup import back_up, restore
@@ -112,6 +114,17 @@ def test_reader_follows_blocks_that_compaction_merges(packs: Packs, connect: Con
     assert len(reads[-1]) == 1  # adjacent blocks share a request
     assert [size_bytes // 1000 for _, size_bytes in packs.scan()] == [3]
     assert store.compact() == 0
+
+
+def test_a_missing_object_is_recognised_by_its_code(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    def create_classes(client: BaseClient) -> object:
+        """Return new classes each time, as botocore may do in threads whose first requests fail together."""
+        return ClientExceptionsFactory().create_client_exceptions(client.meta.service_model)
+
+    monkeypatch.setattr(BaseClient, "exceptions", property(create_classes))
+
+    with closing(Bucket(url)) as bucket:
+        assert bucket.get_object("missing") is None
 
 
 def test_concurrent_writers_and_compactions_lose_nothing(packs: Packs, connect: Connect) -> None:
