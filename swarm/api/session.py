@@ -17,7 +17,7 @@ from trio_websocket import ConnectionClosed, WebSocketConnection
 from swarm._compat.stored_text import read_revocation_reason
 from swarm.api.http import parse_error_response
 from swarm.api.parts import transfer_time_s
-from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, open_websocket
+from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
 from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_TYPE
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
@@ -54,6 +54,9 @@ MAX_TIMER_LAG_S: Final = 0.5
 MAX_UPLOAD_DELAY_S: Final = 30.0
 #: A response can hold 256 tasks of 64 KiB each, which exceeds the size limit for a request.
 MAX_FRAME_BYTES: Final = 4 * MAX_POLL_BYTES
+#: A smaller upload leaves together with its poll. OpenSSH uses Nagle's algorithm, so it would otherwise hold the poll
+#: until the upload is acknowledged, which takes a round trip and 40 ms.
+_MAX_HELD_BYTES: Final = 16_000
 
 
 class Session:
@@ -113,6 +116,7 @@ class Session:
                     trio.fail_after(RESPONSE_TIMEOUT_S + self._upload_delay_s) as self._response_wait,
                 ):
                     await self._socket.send_message(encode(request))
+                    hold_output(self._socket, is_held=False)
                     while True:
                         response = await self._responses.receive()
                         if response.n == request.n or (response.n == 0 and isinstance(response, PollRejected)):
@@ -137,6 +141,7 @@ class Session:
         """
         async with self._locked():
             self._unconfirmed_bytes += len(message)
+            hold_output(self._socket, is_held=self._unconfirmed_bytes < _MAX_HELD_BYTES)
             try:
                 with trio.fail_after(RESPONSE_TIMEOUT_S + self._upload_delay_s):
                     await self._socket.send_message(message)

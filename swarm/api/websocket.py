@@ -10,8 +10,9 @@ This module works around several pitfalls of trio-websocket:
 from __future__ import annotations
 
 import ssl
+import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
@@ -76,6 +77,14 @@ async def close_websocket(socket: WebSocketConnection) -> None:
     """Send a WebSocket close, and wait briefly for the reply."""
     with trio.move_on_after(CLOSE_TIMEOUT_S):
         await socket.aclose()
+
+
+def hold_output(socket: WebSocketConnection, *, is_held: bool) -> None:
+    """Make Linux hold small messages for up to 200 ms, or send those that it holds together. TLS is left alone."""
+    stream = getattr(socket, "_stream", None)  # there is no public attribute for it
+    if sys.platform == "linux" and isinstance(stream, trio.SocketStream):
+        with suppress(OSError):  # it has closed
+            stream.setsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK, is_held)
 
 
 async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:

@@ -20,7 +20,7 @@ from swarm.process.platform import enlarge_pipe
 
 __all__: list[str] = []
 
-#: Either end gives up after this long without a frame.
+#: Either end gives up after this long without data.
 SILENCE_S: Final = 30.0
 PING_INTERVAL_S: Final = 5.0
 MAX_PAYLOAD_BYTES: Final = 256 * 1024
@@ -33,6 +33,7 @@ _MAX_DATA_BYTES: Final = MAX_PAYLOAD_BYTES - 1024
 #: If compression does not halve a piece of this size, a connection sends the next bytes as they are, which is faster.
 _TRIAL_BYTES: Final = 16 * 1024
 _UNCOMPRESSED_BYTES: Final = 2 * 1024 * 1024
+_BODY_WAIT_S: Final = 0.02
 _MAX_STREAMS: Final = 128
 #: The kind, the number of the connection, and the size of the payload.
 _HEADER: Final = struct.Struct(">BII")
@@ -138,11 +139,16 @@ class Link:
 
     async def _receive(self) -> tuple[int, int, bytes]:
         try:
-            async with asyncio.timeout(SILENCE_S):
+            async with asyncio.timeout(SILENCE_S) as silence:
                 kind, number, size_bytes = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
                 if size_bytes > MAX_PAYLOAD_BYTES or not Kind.PING <= kind <= Kind.CLOSE:
                     raise LinkLost("something else has written to the command's output")
-                payload = await self._reader.readexactly(size_bytes)
+                payload = await self._reader.read(size_bytes)
+                while len(payload) < size_bytes:  # on a slow uplink, a frame can take longer than the timeout
+                    if self._reader.at_eof():
+                        raise LinkLost
+                    silence.reschedule(asyncio.get_running_loop().time() + SILENCE_S)
+                    payload += await self._reader.read(size_bytes - len(payload))
                 await self._reader.readexactly(1)
         except TimeoutError:
             raise LinkLost(f"it has not answered for {SILENCE_S:.0f} s") from None
@@ -221,7 +227,7 @@ class Link:
         uncompressed_bytes = 0
         piece_bytes = _TRIAL_BYTES
         with contextlib.suppress(OSError):
-            while data := await reader.read(min(piece_bytes, stream.credit_bytes)):
+            while data := await _read_piece(reader, min(piece_bytes, stream.credit_bytes)):
                 self._before_data()
                 if uncompressed_bytes > 0:
                     self.send(Kind.DATA, data, number)
@@ -250,6 +256,19 @@ class Link:
                 delivered_bytes -= _CREDIT_BYTES
                 stream.allowed_bytes += _CREDIT_BYTES
                 self.send(Kind.CREDIT, number=number)
+
+
+async def _read_piece(reader: asyncio.StreamReader, max_bytes: int) -> bytes:
+    """Read what has arrived, but keep a request's headers with the start of its body.
+
+    OpenSSH uses Nagle's algorithm, so a second small frame would wait for a round trip and a delayed ACK.
+    """
+    data = await reader.read(max_bytes)
+    if data.startswith(b"POST ") and data.endswith(b"\r\n\r\n"):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_BODY_WAIT_S):
+                data += await reader.read(max_bytes - len(data))
+    return data
 
 
 def _fit_frame(transport: asyncio.BaseTransport | None) -> None:

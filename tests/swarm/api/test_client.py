@@ -429,6 +429,17 @@ async def test_blocks_are_sent_over_session(server: StubServer, alice: Identity,
         assert not await api.send_bundle(b"unknown to older roots", via_session=True)
 
 
+async def test_small_upload_is_held_only_until_its_poll(server: StubServer, alice: Identity, tmp_path: Path) -> None:
+    server.accepts_blocks = True
+    async with connect(server, alice, tmp_path) as api:
+        await api.poll(poll_request(1))
+        stream = api._session._socket._stream
+        await api.send_blocks(lambda: [(raw_cid(b"tea"), b"tea")], size_bytes=3)
+        assert stream.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK)
+        await api.poll(poll_request(2))
+        assert not stream.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK)
+
+
 async def test_blocks_are_not_sent_to_older_root(server: StubServer, alice: Identity, tmp_path: Path) -> None:
     async with connect(server, alice, tmp_path) as api:
         await api.poll(poll_request(1))

@@ -13,7 +13,7 @@ import pytest
 
 from swarm.dropin.hosts import sameness
 from swarm.dropin.hosts.commands import Command
-from swarm.dropin.hosts.link import Kind, Link, LinkLost
+from swarm.dropin.hosts.link import SILENCE_S, Kind, Link, LinkLost, _read_piece
 from swarm.dropin.hosts.shell import Shell
 from swarm.dropin.hosts.uplink import Upload
 
@@ -66,6 +66,16 @@ async def test_a_connection_that_nobody_reads_does_not_delay_another():
         assert await sockets[0][1][0].read() == data
 
 
+@pytest.mark.parametrize("body", [b"", b"question"])
+async def test_the_headers_of_a_request_share_a_frame_with_its_body(body):
+    head = b"POST /files HTTP/1.1\r\n\r\n"
+    reader = asyncio.StreamReader()
+    reader.feed_data(head)
+    asyncio.get_running_loop().call_soon(reader.feed_data, body)
+
+    assert await _read_piece(reader, 1000) == head + body
+
+
 def compressed_frame(payload):
     return struct.pack(">BII", Kind.COMPRESSED, 1, len(payload)) + payload + b"\n"
 
@@ -92,6 +102,24 @@ async def test_a_host_that_breaks_the_protocol_is_dropped(frames, message):
 
         with pytest.raises(LinkLost, match=message):
             await Link(hub, print, connect=asyncio.Event().wait).run()
+
+
+async def test_a_frame_may_take_longer_than_the_timeout_while_it_keeps_arriving(monkeypatch):
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
+    messages = []
+    async with open_pair() as (hub, _):
+        running = asyncio.create_task(Link((reader, hub[1]), messages.append).run())
+        for piece in (struct.pack(">BII", Kind.MESSAGE, 0, 7), b'{"a', b'":', b"1", b"}\n"):
+            reader.feed_data(piece)
+            await asyncio.sleep(0.01)
+            monkeypatch.setattr(loop, "time", lambda clock=loop.time: clock() + SILENCE_S / 3)
+        monkeypatch.setattr(loop, "time", lambda clock=loop.time: clock() + SILENCE_S)
+
+        with pytest.raises(LinkLost, match="has not answered"):
+            await running
+
+    assert messages == [{"a": 1}]
 
 
 async def test_a_shell_behind_a_chatty_login_gets_scripts_and_files_unchanged(tmp_path):
