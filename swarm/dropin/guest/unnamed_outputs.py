@@ -18,13 +18,10 @@ from typing import Final
 from swarm.content.file_archive import digest_tail
 from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 from swarm.dropin.resuming.records import Found, identify
-from swarm.dropin.resuming.unseen import iter_changed
+from swarm.dropin.resuming.unseen import FILE_CLOCK_NS, iter_changed
 from swarm.process.open_files import list_writable_files
 
 __all__: list[str] = []
-
-#: The clock for files lags behind the precise one.
-_FILE_CLOCK_NS: Final = 10_000_000
 
 
 class OutputSearch:
@@ -42,7 +39,7 @@ class OutputSearch:
 
     def search(self, directories: Iterable[str], started_ns: int, *, has_surplus: bool) -> tuple[Found, bool]:
         """Return the files that have changed since a task began, and whether there was time to find them all."""
-        self._since_ns = min(self._since_ns, started_ns - _FILE_CLOCK_NS)
+        self._since_ns = min(self._since_ns, started_ns - FILE_CLOCK_NS)
         self._directories.update(directories)
         self._has_surplus |= has_surplus
         started_at = time.monotonic()

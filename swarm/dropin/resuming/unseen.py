@@ -9,6 +9,7 @@ import math
 import os
 import posix
 import stat
+import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
@@ -21,6 +22,9 @@ __all__: list[str] = []
 
 #: A search of the working directory ends after this many entries. It begins with the nearest ones.
 _MAX_SEARCHED: Final = 50_000
+#: The clock for files lags behind the precise one.
+FILE_CLOCK_NS: Final = 10_000_000
+_ALWAYS: Final = ((0, sys.maxsize),)
 #: Editors and file managers leave these beside the files that the user changes.
 _LITTER_SUFFIXES: Final = (b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
 #: Code is compared in another way, and a pipe may write a log after the program has ended.
@@ -81,21 +85,40 @@ def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> se
 def iter_changed(
     paths: Iterable[str], periods_ns: Collection[tuple[int, int]], deadline: float = math.inf
 ) -> Iterator[bytes]:
-    """Yield the files at or below some paths that were last changed in some periods, apart from code and logs."""
+    """Yield the files at or below some paths that were last changed in some periods, apart from code and logs.
+
+    Moving a directory changes the path of each file in it, although those keep their times.
+    """
     roots = set(map(os.fsencode, paths))
     yield from (path for path in roots if _is_changed_file(path, periods_ns))
-    pending = collections.deque(sorted(roots, reverse=True))
+    pending = collections.deque((root, periods_ns) for root in sorted(roots, reverse=True))
     count = 0
     while pending and count < _MAX_SEARCHED:
-        entries = _list_entries(pending.popleft())[: _MAX_SEARCHED - count]
+        directory, periods_ns = pending.popleft()
+        if _was_moved(directory, periods_ns):
+            periods_ns = _ALWAYS
+        entries = _list_entries(directory)[: _MAX_SEARCHED - count]
         count += len(entries)
-        for entry in entries:
+        for path, is_directory in entries:
             if time.monotonic() > deadline:
                 return
-            if entry.is_dir(follow_symlinks=False) and entry.path not in roots:
-                pending.append(entry.path)
-            elif _is_changed_file(entry.path, periods_ns):
-                yield entry.path
+            if is_directory and path not in roots:
+                pending.append((path, periods_ns))
+            elif _is_changed_file(path, periods_ns):
+                yield path
+
+
+def _was_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
+    """Return whether a directory was moved in some periods. That changes its parent and itself, but no entry."""
+    try:
+        status = posix.stat(directory)
+        parent = posix.stat(directory + b"/..")
+    except OSError:
+        return False
+    changed_ns = status.st_ctime_ns
+    if changed_ns == status.st_mtime_ns or parent.st_mtime_ns < changed_ns - FILE_CLOCK_NS:
+        return False
+    return any(start < changed_ns < end for start, end in periods_ns)
 
 
 def _is_changed_file(path: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
@@ -109,13 +132,15 @@ def _is_changed_file(path: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool
     return stat.S_ISREG(file.st_mode) and any(start < changed_ns < end for start, end in periods_ns)
 
 
-def _list_entries(directory: bytes) -> list[os.DirEntry[bytes]]:
+def _list_entries(directory: bytes) -> list[tuple[bytes, bool]]:
+    """Return the paths that are searched in a directory, and whether each is a directory."""
     try:
-        entries = list(os.scandir(directory))
+        if is_environment(os.fsdecode(directory)):  # its packages are compared by their versions
+            return []
+        return [
+            (entry.path, entry.is_dir(follow_symlinks=False))
+            for entry in os.scandir(directory)
+            if not (entry.name.startswith(b".") or entry.name.endswith(_UNSEARCHED_SUFFIXES))
+        ]
     except OSError:
         return []
-    if is_environment(os.fsdecode(directory)):  # its packages are compared by their versions
-        return []
-    return [
-        entry for entry in entries if not (entry.name.startswith(b".") or entry.name.endswith(_UNSEARCHED_SUFFIXES))
-    ]

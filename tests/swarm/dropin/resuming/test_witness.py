@@ -222,6 +222,18 @@ def test_an_unnamed_output_that_needs_no_write_must_still_exist(record, tmp_path
     assert find_changes(load(records), 0, 1) == [True]
 
 
+def test_the_files_of_a_directory_that_a_command_has_moved_must_still_exist(record, tmp_path):
+    (tmp_path / "batch/inner").mkdir(parents=True)
+    (tmp_path / "batch/inner/part").write_text("text")
+    (tmp_path / "step.sh").write_text("mv batch folder/done")
+    records = [Started(0, {}), *record("os.system('sh step.sh')")]
+    assert find_changes(load(records), 0, 1) == [False]
+
+    (tmp_path / "folder/done/inner/part").unlink()
+
+    assert find_changes(load(records), 0, 1) == [True]
+
+
 def test_a_file_whose_writes_are_counted_behaves_as_usual(record):
     record(
         "open('new', 'w').write('text'); assert open('new').read() == 'text'",
