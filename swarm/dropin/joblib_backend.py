@@ -46,6 +46,7 @@ _RUN_IN_POOL: Final = Reference(own.__name__, "run_in_pool")
 _READ_AHEAD_S: Final = 0.3
 _MIN_HELPERS: Final = 4
 _BATCHES_PER_PROCESS: Final = 3
+_JOBLIB_BATCHES_PER_PROCESS: Final = 2
 _IDLE_TIMEOUT_S: Final = 300
 
 
@@ -123,6 +124,14 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if self._core is None or self._core.starts_here:
             return int(super().compute_batch_size())
         return self._core.scheduler.suggest_chunksize(self._function)
+
+    def batch_completed(self, batch_size: int, duration: float) -> None:
+        """Discount the time behind the batches that were read ahead. joblib would otherwise choose tiny ones."""
+        if (core := self._core) is not None and self._extra_batches:
+            processes = core.own.size + (core.helping_processes or 0)
+            batches_per_process = (_JOBLIB_BATCHES_PER_PROCESS * core.own.size + self._extra_batches) / processes
+            duration *= _JOBLIB_BATCHES_PER_PROCESS / batches_per_process
+        super().batch_completed(batch_size, duration)
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
         future: Future[Any] = Future()
