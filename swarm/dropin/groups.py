@@ -32,6 +32,10 @@ _TASK_S: Final = 0.015
 _OWN_GROUP_S: Final = 1.0
 #: Each group carries its function again. For each byte of that, it should run for this long.
 _S_PER_BYTE: Final = 1e-7
+#: The own lane checks a group's shared objects in a fork, which takes some tens of milliseconds.
+_MIN_CHECKED_GROUP_S: Final = 0.5
+#: The check also loads those objects once, and pickles them three times.
+_PASSES_PER_CHECK: Final = 4
 #: A few quick calls say little about the others, so each result adds only this many to a group.
 _GROWTH: Final = 4
 #: Groups stop shrinking at one round trip, or at this many calls if that is less.
@@ -91,6 +95,8 @@ def take_own_group(waiting: collections.deque[Call], pace: Pace, processes: int 
     limit_s = None
     if _may_stop_early(first):
         min_s = _S_PER_BYTE * _count_own_bytes(first)
+        if first.shared is not None:
+            min_s = max(_MIN_CHECKED_GROUP_S, _PASSES_PER_CHECK * min_s)
         limit_s = max(min_s, _OWN_GROUP_S if processes is None else _MIN_GROUP_S)
         if call_s := max(pace.call_s, pace.last_s):
             share = math.inf if processes is None else len(waiting) / (_OVERRUN * processes)

@@ -33,7 +33,7 @@ _GROUPS_PER_PROCESS: Final = 4
 _MAX_EXTRA_GROUPS: Final = 1000
 #: Workers continue while their outcomes are held, but those take memory, and may all be repeated.
 _MAX_HELD_PER_PROCESS: Final = 16
-#: While lanes share calls, a process has a second group only if calls are shorter than this.
+#: While lanes share calls, a process always has a second group if calls are shorter than this.
 _SHORT_CALL_S: Final = 0.25
 #: Until a group has finished, its age stands for its duration. If others have finished, that takes longer, because
 #: a busy program also delays results.
@@ -370,7 +370,8 @@ class Scheduler:
             return True
         if size == 1 and next(reversed(groups)).limit_s is not None:
             return False  # one process runs calls in order, and that group may return some
-        if self._is_sharing and not 0 < self._paces[self._own, first.context.name].call_s < _SHORT_CALL_S:
+        count = 1 if first.shared is None else first.shared.size - first.offset  # such calls form longer groups
+        if self._is_sharing and not 0 < count * self._paces[self._own, first.context.name].call_s < _SHORT_CALL_S:
             return False  # a worker could start it sooner
         return len(groups) < 2 * size + 1
 
@@ -387,10 +388,11 @@ class Scheduler:
     def _has_room(self, workers: Lane, first: Call) -> bool:
         """Return whether the workers should get the first waiting call now."""
         groups = self._lanes[workers]
-        if workers.size == 1 and self._skipped and (groups or self._deliveries):
-            return False  # one process runs calls in order
-        if workers.size == 1 and groups and len(next(reversed(groups)).calls) > 1:
-            return False  # one process runs calls in order, and that group may return some
+        is_ordered = workers.size == self._own.size == 1  # a pool of one process runs its calls in order
+        if is_ordered and self._skipped and (groups or self._deliveries):
+            return False
+        if is_ordered and groups and len(next(reversed(groups)).calls) > 1:
+            return False  # that group may return some
         limit = _GROUPS_PER_PROCESS * workers.size
         if not self._paces[workers, first.context.name].call_s:  # until then, each group has one call
             limit //= 2
@@ -407,12 +409,26 @@ class Scheduler:
                 if sharing.is_worth_connecting(backlog_s, workers.start_s):
                     workers.connect()
                 return
-            depth = 2 if call_s < _SHORT_CALL_S + 10 * workers.round_trip_s else 1
+            depth = self._choose_depth(workers, first, call_s)
             limit = depth * (workers.size - workers.abandoned)
             limit += min(len(workers.held), _MAX_HELD_PER_PROCESS * workers.size)
             if len(self._lanes[workers]) >= limit or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
                 return
             self._start(workers, self._take_offer(workers, first), endings)
+
+    def _choose_depth(self, workers: Lane, first: Call, call_s: float) -> int:
+        """Return the number of groups for each worker's process. With only one, it idles for a round trip after each.
+
+        A second long call waits there only while so many remain that no other process will be idle meanwhile.
+        """
+        if call_s < _SHORT_CALL_S + 10 * workers.round_trip_s:
+            return 2
+        worker_s = self._paces[workers, first.context.name].call_s
+        last = next(reversed(self._lanes[workers]), None)
+        if last is None or not worker_s:
+            return 1
+        calls_per_round = last.count * (workers.size + self._own.size * worker_s / call_s)
+        return 2 if len(self._waiting) > calls_per_round else 1
 
     def _take_offer(self, workers: Lane, first: Call) -> Group:
         pace = self._paces[workers, first.context.name]

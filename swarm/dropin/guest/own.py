@@ -51,7 +51,7 @@ FROM_CALL: Final = "_swarm_from_call"
 _MAX_SAVED_BYTES_PER_S: Final = 200_000_000
 _MIN_SAVED_BYTES: Final = 1_000_000
 #: Only resuming needs the verdict on a chunk's last group, so that is checked only after this share of its limit.
-_CHECK_SHARE: Final = 0.2
+_CHECK_SHARE: Final = 0.6
 #: The attribute that marks a ``MaybeEncodingError`` as describing the list of a task's values.
 FROM_VALUES: Final = "_swarm_from_values"
 #: Each failure to start delays the next attempt by this much more.

@@ -41,6 +41,8 @@ __all__: list[str] = []
 
 #: Until a task's round trip has been measured, it is taken for this many requests to the root.
 _REQUESTS_PER_TASK: Final = 4
+#: The first tasks may wait for imports. If that counted, workers might get no further task that could correct it.
+_MIN_ROUND_TRIPS: Final = 5
 #: A task that takes longer beside its calls has probably waited for a process.
 _MAX_ROUND_TRIP_S: Final = 1.0
 #: The time that an abandoned task gets. It costs little, because the own lane has started the same calls later.
@@ -78,6 +80,7 @@ class JobLane(Lane):
         #: The least time that a task has taken beside its calls, and the time of the first result.
         self._round_trip_s = math.inf
         self._warm_at = math.inf
+        self._round_trips = 0
         self._swarm: Final = swarm
         self._dispatcher: Final = dispatcher
         self._recorder: Final = pool.recorder
@@ -96,8 +99,8 @@ class JobLane(Lane):
 
     @property
     def round_trip_s(self) -> float:
-        if self._round_trip_s == math.inf:
-            return min(_MAX_ROUND_TRIP_S, _REQUESTS_PER_TASK * self._swarm.round_trip_s)
+        if self._round_trips < _MIN_ROUND_TRIPS:
+            return min(_MAX_ROUND_TRIP_S, self._round_trip_s, _REQUESTS_PER_TASK * self._swarm.round_trip_s)
         return min(_MAX_ROUND_TRIP_S, self._round_trip_s)
 
     @property
@@ -370,6 +373,7 @@ class JobLane(Lane):
         self._overdue.record_result(group, took_s or 0.0)
         if took_s is not None and group.sent_at > self._warm_at:
             self._round_trip_s = min(self._round_trip_s, max(0.0, now - group.sent_at - took_s))
+            self._round_trips += 1
         self._warm_at = min(self._warm_at, now)
 
     def _review(self, attempts: _Attempts, key: TaskKey, result: Result) -> Outcome:

@@ -1,6 +1,7 @@
 """The scheduler's decisions, with lanes and a dispatcher whose work the test finishes."""
 
 import functools
+import math
 import pickle
 from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
@@ -235,6 +236,36 @@ def test_workers_begin_with_the_last_calls_and_then_share_the_first():
     assert set(list_results(futures[:10])) == {"own", "workers"}
 
 
+@pytest.mark.parametrize(("count", "groups"), [(100, 4), (9, 2)])
+def test_a_second_long_call_waits_on_a_worker_only_while_many_remain(count, groups):
+    _, workers, _, _ = share(count, call_s=60.0)
+    workers.finish_first()
+    assert len(workers.running) == groups
+
+
+@pytest.mark.parametrize(("processes", "is_overlapped"), [(1, False), (2, True)])
+def test_only_a_pool_of_one_process_waits_for_each_group_of_a_single_worker(processes, is_overlapped):
+    own, workers = FakeLane("own"), FakeLane("workers")
+    own.size, workers.size = processes, 1
+    submit(Scheduler(own, workers), 1000)
+    for _ in range(3):
+        workers.finish_first()
+    assert (len(workers.running) > 1) == is_overlapped
+
+
+def test_one_slow_task_does_not_decide_the_round_trip():
+    scheduler, tasks, _ = schedule(1)
+    lane = scheduler._workers
+    lane._warm_at = -math.inf
+    estimates = []
+    for _ in range(6):
+        next(iter(scheduler._lanes[lane])).sent_at -= 60
+        complete(tasks[-1], int)
+        estimates.append(lane.round_trip_s)
+        submit(scheduler, 1, is_fixed=True)
+    assert (estimates[0], estimates[-1]) == (0.0, 1.0)
+
+
 @pytest.mark.parametrize(("count", "is_connecting"), [(10, False), (1000, True)])
 def test_a_job_is_opened_only_for_enough_work(count, is_connecting):
     own, workers = FakeLane("own", call_s=0.01), FakeLane("workers")
@@ -288,7 +319,7 @@ def test_the_journal_counts_an_outcome_as_delivered_only_once_it_is_read():
 
 
 def test_a_process_that_has_an_abandoned_group_gets_no_other():
-    own, workers, _, _ = share(100, call_s=1.0)
+    own, workers, _, _ = share(8, call_s=1.0)
     workers.abandoned = 1
     workers.finish_first()
     assert (len(own.running), len(workers.running)) == (2, 1)
@@ -439,3 +470,11 @@ def test_terminating_ends_the_running_and_the_waiting_calls():
     assert all(future.done() for future in futures)
     assert [future.cancelled() for future in futures[5:]] == [True] * 15
     assert (own.is_closed, workers.is_closed) == (True, True)
+
+
+def test_short_calls_that_share_an_object_are_not_checked_one_by_one():
+    own, workers, scheduler, _ = share(3, call_s=0.1)
+    drain(own, workers)
+    workers.size = 0
+    submit_shared(scheduler, 40, is_divisible=True)
+    assert [len(group.calls) for group in own.running] == [5]
