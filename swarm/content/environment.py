@@ -115,7 +115,7 @@ class Kind(enum.StrEnum):
     RELOCATED = "relocated"
     #: A file in ``__pycache__`` that a call has written other than by an import.
     BYTECODE = "bytecode"
-    #: On an added host, a temporary file that a call has not removed.
+    #: A temporary file that a call has not removed.
     LEFTOVER = "leftover"
 
 

@@ -91,6 +91,7 @@ _USE_SHARED_DISK: Final = (
     "To let that host help, use a directory that both machines see, or a relative path that you share. "
     "For temporary files, set TMPDIR to one."
 )
+USE_RELATIVE_PATHS: Final = "Use relative paths, or ask the host's administrator to allow user namespaces."
 _MOVE_CLASS: Final = "Move the class into a module."
 
 # What the program uses. These are found before a call is sent.
@@ -207,7 +208,7 @@ NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with
 NETWORK: Final = Obstacle(
     Kind.NETWORK,
     "it needs the network{}",
-    "To let workers help, their owners can start them with --grant network.",
+    "To let workers help, their owners can start them with --grant network. With --on, add that option yourself.",
     options=("--grant", "network"),
 )
 LOCAL_SERVER: Final = Obstacle(
@@ -239,7 +240,7 @@ CHANGED_INPUT: Final = Obstacle(
 RELOCATED_PATH: Final = Obstacle(
     Kind.RELOCATED,
     "it returned an absolute path in a {}, which differs on a host without a sandbox",
-    "Use relative paths, or ask the host's administrator to allow user namespaces.",
+    USE_RELATIVE_PATHS,
 )
 WRITTEN_BYTECODE: Final = Obstacle(
     Kind.BYTECODE, "it wrote bytecode, which stays on its worker:\n  {}", loses_output=True
@@ -292,8 +293,8 @@ TEMPORARY_RESULT: Final = Obstacle(
 )
 TEMPORARY_LEFTOVER: Final = Obstacle(
     TEMPORARY_RESULT.kind,
-    "it left a temporary file on its host:\n  {}",
-    "Remove it in the call, or write it below the working directory.",
+    "it left a temporary file on its worker:\n  {}",
+    f"Remove it in the call if it is not an output. {TEMPORARY_RESULT.remedy}",
 )
 CHANGED_ARGUMENT: Final = Obstacle(
     "argument",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import gc
 import importlib.metadata
 import inspect
 import linecache
@@ -29,7 +30,7 @@ from swarm.functions.supervisor.client import Supervisor
 from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.view import View
-from swarm.functions.wrappers import Announcer, Wrapper, find_caller, hide_frame, is_library
+from swarm.functions.wrappers import Announcer, Wrapper, get_package, hide_frame, is_library, iter_frames
 
 __all__: list[str] = []
 
@@ -169,19 +170,21 @@ class SupervisedObserver(Reporter):
         return replace(report, supervision=supervision)
 
     def _watch_functions(self) -> list[Wrapper]:
-        if isinstance(self._view, FetchingView):
+        if self._view is not None:
             return [Announcer(os.mkdir, functools.partial(self._note_directory, self._view))]
         return []
 
-    def _note_directory(self, view: FetchingView, path: Any, *_args: object, **_options: object) -> None:
+    def _note_directory(self, view: View, path: Any, *_args: object, **_options: object) -> None:
         """Tell the program's own directories from libraries' caches, which system calls do not."""
-        if self._is_own(find_caller()):
+        callers = (frame for frame in iter_frames() if get_package(frame) not in ("os", "pathlib", "swarm"))
+        if self._is_own(next(callers, None)):
             view.claim_directory(os.fsdecode(path))
 
     def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
         findings, self._supervision = self._supervisor.end_task()
-        if isinstance(self._view, FetchingView) and not self._view.has_calls:  # its files serve the process
-            findings = [one for one in findings if one.kind is not Kind.LEFTOVER]
+        if any(one.kind is Kind.LEFTOVER for one in findings):
+            managed = {(Kind.LEFTOVER, self._shorten(path)) for path in _iter_managed_temporary()}
+            findings = [one for one in findings if (one.kind, one.name) not in managed]
         for kind, name, call in findings:
             self._call = call
             if kind is Kind.ALL_VARIABLES:
@@ -294,6 +297,16 @@ class SupervisedObserver(Reporter):
                 self._add(Kind.ATTRIBUTES, self._shorten(path))
         if uses.stray is not None:
             view.stray.refuse(uses.stray)
+
+
+def _iter_managed_temporary() -> Iterator[str]:
+    """Yield the paths that ``tempfile`` will remove by itself. They serve this process, and are not outputs."""
+    closer = vars(tempfile)["_TemporaryFileCloser"]
+    for owner in gc.get_referrers(closer, tempfile.TemporaryDirectory):
+        is_file = type(owner) is closer and owner.delete
+        is_directory = type(owner) is tempfile.TemporaryDirectory and getattr(owner, "_delete", True)
+        if is_file or is_directory:
+            yield os.fsdecode(getattr(owner, "name", ""))  # its creation may have failed
 
 
 def _find_resolver_role(_path: object = None, strict: bool = False, **_options: object) -> Role:

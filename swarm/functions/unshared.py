@@ -47,8 +47,11 @@ class UnsharedFiles:
 
     def claim(self, directory: str) -> None:
         """Search a directory that the program's own code creates, even if it is among libraries' caches."""
-        is_hidden = directory.startswith(f"{self._layout.home}/.") and not self.is_fetched(directory)
-        if is_hidden and not self._is_scratch(directory, set(_list_scratch_variables())):
+        if not directory.startswith(f"{self._layout.home}/.") or self.is_fetched(directory):
+            return
+        snapshots = set(self._layout.shared).difference(self._layout.offered)
+        is_covered = find_root(directory, [*self._claimed, *snapshots])
+        if not is_covered and not self._is_scratch(directory, set(_list_scratch_variables())):
             self._claimed.add(directory)
 
     def discard_changes(self) -> None:
@@ -100,7 +103,7 @@ class UnsharedFiles:
 
     def _walk(self, *, known: Collection[str] = (), with_scratch: bool = False) -> Iterator[tuple[str, os.stat_result]]:
         scratch = {self._temporary, tempfile.tempdir, *_list_scratch_variables()}
-        pending = [self._top, *self._claimed]
+        pending = [self._top, *self._claimed.difference(scratch)]
         while pending:
             directory = pending.pop()
             for entry in _list_directory(self._upper + directory or "/"):

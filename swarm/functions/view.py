@@ -148,6 +148,9 @@ class View:
         if on_imported is not None:
             on_imported()
 
+    def claim_directory(self, path: str) -> None:
+        self._unshared.claim(os.path.abspath(path))
+
     def report_unshared(self, *, with_hidden: bool) -> list[str]:
         """Name the new outputs outside the shared paths in the changes, and return a few of them for a warning."""
         if self._reported_count > _MAX_REPORTED and not self.layout.shared:

@@ -232,7 +232,8 @@ import ctypes, multiprocessing, os, sys, time
 
 def read(_):
     time.sleep(0.2)
-    return os.read(ctypes.CDLL(None).open(sys.argv[1].encode(), 0), 10), os.getppid()
+    path = sys.argv[1] if sys.argv[1:] else "value.txt"
+    return os.read(ctypes.CDLL(None).open(path.encode(), 0), 10), os.getppid()
 
 values = set()
 with multiprocessing.Pool() as pool:
@@ -242,12 +243,15 @@ print({value for value, _ in values})
 """
 
 
-def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(caller):
-    run(caller, "--on", "box", "compiled.py", "../value", files={"compiled.py": COMPILED, "../value": "old"})
+@pytest.mark.parametrize(("path", "arguments", "edited"), [("value.txt", [], "new"), ("../value", ["../value"], "")])
+def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(
+    caller, path, arguments, edited
+):
+    run(caller, "--on", "box", "compiled.py", *arguments, files={"compiled.py": COMPILED, path: "old"})
 
-    done = run(caller, "--on", "box", "--resume", "compiled.py", "../value", files={"../value": ""})
+    done = run(caller, "--on", "box", "--resume", "compiled.py", *arguments, files={path: edited})
 
-    assert done.stdout == "{b''}\n", done.stderr
+    assert done.stdout == f"{{b'{edited}'}}\n", done.stderr
 
 
 OMITTED = """
@@ -311,23 +315,52 @@ def test_the_temporary_files_that_calls_leave_come_back(caller):
     assert "temporary" not in done.stderr
 
 
+LEFT = """
+import multiprocessing, os, tempfile
+
+def start():
+    global scratch, directory
+    scratch = tempfile.NamedTemporaryFile(suffix=".scratch")
+    directory = tempfile.TemporaryDirectory(suffix=".scratch")
+    tempfile.mkstemp(dir=directory.name)
+
+def write():
+    os.close(tempfile.mkstemp(prefix="part-")[0])
+
+with multiprocessing.Pool(initializer=start) as pool:
+    pool.apply(int)
+    pool.apply(write)
+"""
+
+
+def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller):
+    done = run(caller, "--on", "other", "--no-local", "left.py", files={"left.py": LEFT})
+
+    assert "left a temporary file on its worker" in " ".join(done.stderr.split())
+    assert "/part-" in done.stderr
+    assert ".scratch" not in done.stderr
+
+
 CACHED = """
 import multiprocessing, os, pathlib, shutil
 
 def save():
     os.system("mkdir -p ~/.cache/tool && echo 1 > ~/.cache/tool/index")
     directory = pathlib.Path.home() / ".cache/survey"
-    directory.mkdir(parents=True, exist_ok=True)
-    shutil.copy("cached.py", directory / "part")
+    {create}
+    shutil.copy(os.__file__, directory / "part")
 
 with multiprocessing.Pool() as pool:
     pool.apply(save)
 """
 
 
-@pytest.mark.parametrize("host", ["box", "strict"])
-def test_a_file_in_the_programs_own_cache_is_an_output(caller, host):
-    done = run(caller, "--on", host, "--no-local", "cached.py", files={"cached.py": CACHED})
+@pytest.mark.parametrize(
+    ("host", "create"),
+    [("box", "directory.mkdir()"), ("strict", "directory.mkdir(parents=True)"), ("other", "os.makedirs(directory)")],
+)
+def test_a_file_in_the_programs_own_cache_is_an_output(caller, host, create):
+    done = run(caller, "--on", host, "--no-local", "cached.py", files={"cached.py": CACHED.format(create=create)})
 
     assert "Traceback" not in done.stderr
     assert ".cache/survey/part" in done.stderr

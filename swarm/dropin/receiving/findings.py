@@ -110,7 +110,7 @@ class Findings:
             if call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call]):
                 verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
         if path := _find_withheld(report, bundle.get_project(used)):
-            verdict.gaps.setdefault(0, _describe_withheld(path))
+            verdict.gaps.setdefault(0, _describe_withheld(reasons.WITHHELD_FILE, path))
         if report.is_partial:
             verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
         if _names_temporary_file(result.raw_record or b"", report):
@@ -155,8 +155,8 @@ def _find_withheld(report: EnvironmentReport, project: Project) -> Path | None:
     return None
 
 
-def _describe_withheld(path: Path) -> Obstacle:
-    gap = reasons.WITHHELD_FILE.about(shell.quote(escape_line(show_path(path))))
+def _describe_withheld(reason: Obstacle, path: Path, *details: str) -> Obstacle:
+    gap = reason.about(shell.quote(escape_line(show_path(path))), *details)
     try:
         check_paths([path])
     except ConfigurationError:
@@ -168,12 +168,15 @@ def _describe_certain(kind: str, name: str) -> Obstacle:
     if kind != Kind.REFUSED:
         return _CERTAIN_GAPS[kind].about(name)
     path, _, reason = name.partition(": ")
-    return reasons.PRIVATE_FILE.about(shell.quote(show_path(os.path.expanduser(path))), reason)
+    return _describe_withheld(reasons.PRIVATE_FILE, Path(os.path.expanduser(path)), reason)
 
 
-def _rank(gap: Obstacle) -> tuple[bool, bool]:
-    """Put a lost output first. A missing path comes last, because the remedy for another gap may cover it."""
-    return not gap.loses_output, gap.kind is Kind.PATH
+def _rank(gap: Obstacle) -> tuple[bool, bool, bool]:
+    """Put a lost output first, and a missing path late, because the remedy for another gap may cover it.
+
+    A temporary file comes last, because another gap may have kept its call from removing it.
+    """
+    return not gap.loses_output, gap.kind == reasons.TEMPORARY_LEFTOVER.kind, gap.kind is Kind.PATH
 
 
 def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> Obstacle | None:

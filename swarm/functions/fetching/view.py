@@ -41,11 +41,6 @@ class FetchingView(View):
         self._calls: dict[int, Versions] = {}
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
-    @property
-    def has_calls(self) -> bool:
-        """Whether the task has run calls, and not only an initializer."""
-        return bool(self._calls)
-
     def attach(
         self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], has_written: Callable[[], bool]
     ) -> None:
@@ -53,9 +48,6 @@ class FetchingView(View):
         self.recorder.is_shared = is_shared
         self._unshared.is_fetched = is_shared
         self._has_written = self._unshared.has_written = has_written
-
-    def claim_directory(self, path: str) -> None:
-        self._unshared.claim(os.path.abspath(path))
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         arguments = [data if len(data) <= MAX_ARGUMENT_BYTES else b"" for data in arguments]

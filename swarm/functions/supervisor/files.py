@@ -324,10 +324,12 @@ class Files:
     def _describe_temporary(self, path: str, created: _Created) -> Iterator[tuple[Kind, str]]:
         if not self._surroundings.is_sandbox:  # the caller knows a sandbox's directory for those
             yield Kind.SCRATCH, f"{identify_file(path)} {path}"
+        if self._surroundings.in_place is not None:  # the caller may have the same directory
+            return
         # The program may find it by its prefix, or through another file.
         name = self._surroundings.shorten(path)
         is_visible = name.startswith(TEMPORARY) and "/." not in name
-        if self._surroundings.is_fetching and is_visible and not created.is_library and _has_file(path):
+        if is_visible and not created.is_library and _has_file(path):
             yield Kind.LEFTOVER, name
 
     def _iter_missed(self) -> Iterator[Finding]:
