@@ -27,6 +27,8 @@ PROMPT_FILE: Final = "prompt"
 LISTENER: Final = 3
 #: The shell that starts a hub may drop variables with unusual names, such as bash's functions, so they are renamed.
 ESCAPED_PREFIX: Final = "SWARM_ESCAPED_"
+#: The mode of a host that has the caller's files only under relative paths.
+NO_SANDBOX: Final = "no sandbox"
 _STARTING_WAIT_S: Final = 0.3
 _BACKLOG: Final = 128
 _MAX_COMMAND_CHARS: Final = 10_000

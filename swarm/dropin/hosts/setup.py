@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from swarm.dropin.hosts import archives, sameness
 from swarm.dropin.hosts.archives import Archive, Platform
+from swarm.dropin.hosts.client import NO_SANDBOX
 from swarm.dropin.hosts.shell import HostError, Shell, hash_file
 from swarm.dropin.hosts.supplies import Supplies
 from swarm.dropin.hosts.uplink import Upload
@@ -75,7 +76,7 @@ class Plan(NamedTuple):
     def mode(self) -> str:
         if self.python is not None:
             return "in place"
-        return "no sandbox" if self.sandbox is None else "sandbox"
+        return NO_SANDBOX if self.sandbox is None else "sandbox"
 
 
 class Setup:

@@ -64,7 +64,8 @@ def describe_run(
         return None
     times = f"{format_run_time(own.took_s + sent.took_s)} in total; the program took {format_run_time(elapsed_s)}."
     if verdict is not None and verdict.count_calls():
-        summary = f"{verdict.describe_work(own.calls)}\nThey took {times}{_name_unchecked(pools)}"
+        pronoun = "It" if own.calls + sent.calls == 1 else "They"
+        summary = f"{verdict.describe_work(own.calls)}\n{pronoun} took {times}{_name_unchecked(pools)}"
     else:
         summary = _describe_lanes(own, sent, totals, pools, times)
     summary = "\n".join([summary, *_list_causes(pools, verdict)])

@@ -10,8 +10,9 @@ import attrs
 
 from swarm.dropin.counts import Pools
 from swarm.dropin.demand import Demand
-from swarm.dropin.hosts.client import HostReport, State
+from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, State
 from swarm.dropin.hosts.places import Place
+from swarm.dropin.reasons import USE_RELATIVE_PATHS
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names, number_of
 
@@ -118,11 +119,13 @@ class Verdict:
             return f"To trust a host with your files, variables and results, run:\n  {command}"
         if not self._is_obstructed(first):
             return f"To wait, and send every call there, run:\n  {self._build_waiting_command(places)}"
-        return self._advise_on_obstacles()
+        return self._advise_on_obstacles(first)
 
-    def _advise_on_obstacles(self) -> str:
+    def _advise_on_obstacles(self, host: HostReport) -> str:
         obstacles = [obstacle for _, obstacle in self.pools.obstacles.values()]
         would_limit_paths = not self._names_paths() and self._list_missing_options() & _PATH_FLAGS
+        if would_limit_paths and host.mode == NO_SANDBOX:  # it can fetch any relative path already
+            return f"Without a sandbox, calls cannot use absolute paths, even shared ones. {USE_RELATIVE_PATHS}"
         if not obstacles[0].options or would_limit_paths:
             return obstacles[0].remedy
         added = [word for options in dict.fromkeys(one.options for one in obstacles) for word in options]

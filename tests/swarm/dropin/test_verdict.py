@@ -8,7 +8,7 @@ from swarm.content.environment import Kind
 from swarm.dropin import reasons
 from swarm.dropin.counts import Pools
 from swarm.dropin.demand import Demand
-from swarm.dropin.hosts.client import HostReport, Hub, State
+from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, Hub, State
 from swarm.dropin.launcher.verdict import Verdict
 from swarm.pool.disclosures import Disclosures
 from swarm.pool.notices import Notices
@@ -44,6 +44,11 @@ def test_the_workers_of_a_place_count_together():
         ({"obstacles": [MISSING_FILE]}, "data/1.csv", "  swarm hosts add lab1"),
         ({"obstacles": [reasons.UNSAFE_RESULT.about("Model")]}, "Model", "  swarm hosts add lab1"),
         ({"obstacles": [reasons.describe_difference(Kind.VARIABLE, "SCALE")]}, "SCALE", "  swarm hosts add lab1"),
+        (
+            {"obstacles": [MISSING_FILE], "hosts": [LAB1._replace(is_added=True, mode=NO_SANDBOX)]},
+            "data/1.csv",
+            f"Without a sandbox, calls cannot use absolute paths, even shared ones. {reasons.USE_RELATIVE_PATHS}",
+        ),
         ({"obstacles": [reasons.LOCK]}, "its pool uses a lock", reasons.LOCK.remedy),
         (
             {"obstacles": [reasons.WITHHELD_VARIABLE.about("TOKEN")]},
