@@ -43,7 +43,7 @@ _PREFIX_PATHS: Final = ("lib", "lib64", "share/zoneinfo", "ssl/cacert.pem", "ssl
 #: Without the network, only the sandbox's own names resolve.
 _HOSTS_FILE: Final = Path(__file__).with_name("hosts")
 #: ``SSL_CERT_FILE`` often names these public certificates, and HTTP clients load them even if they never connect.
-_CA_BUNDLE: Final = "/etc/ssl/certs/ca-certificates.crt"
+_CA_BUNDLES: Final = ("/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem", "/etc/ssl/certs/ca-certificates.crt")
 _NETWORK_PATHS: Final = (
     *("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf", "/etc/services"),
     *("/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/cert.pem", "/etc/ssl/certs"),
@@ -232,7 +232,7 @@ class Sandbox:
             yield python.executable
             yield from (os.path.join(python.prefix, path) for path in _PREFIX_PATHS)
         if NETWORK not in self.grants:
-            yield _CA_BUNDLE
+            yield from _CA_BUNDLES
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
 
