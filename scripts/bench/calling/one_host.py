@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+import json
 import os
 import shutil
 import statistics
@@ -10,7 +12,7 @@ import subprocess
 import sys
 import time
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +29,8 @@ CONVERTER = "convert_photographs.py"
 #: The programs have only these packages. scikit-learn would also load pandas and PyArrow, and hosts would get them.
 SCIKIT_LEARN = "scikit-learn==1.9.1"
 PILLOW = "pillow==13.0.0"
+MATPLOTLIB = "matplotlib==3.11.2"
+PLOTTED_SCALES = (0.03, 0.06, 0.12, 0.24, 0.48, 0.96)
 
 
 class Workload(NamedTuple):
@@ -160,12 +164,29 @@ class _Bench:
         return ["parallel", *options, convert, ":::", *photographs]
 
 
-def compare_workloads(directory: Path, names: Sequence[str], *, swarm: str, scale: float, runs: int) -> None:
-    """Print the median times of some workloads, beside each of their references."""
+@contextlib.contextmanager
+def _open_bench(directory: Path, swarm: str) -> Iterator[_Bench]:
     cpus = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, cpus[-1:])  # the jump host inherits it
     with open_lab(directory / "lab") as lab:
-        bench = _Bench(lab, directory, cpus, swarm)
+        yield _Bench(lab, directory, cpus, swarm)
+
+
+def plot_speedup(directory: Path, image: Path, *, swarm: str) -> None:
+    """Plot the speed-up of pure computation against its length, with one run for each point."""
+    python = install_package("matplotlib", MATPLOTLIB)
+    points = []
+    with _open_bench(directory, swarm) as bench:
+        for scale in PLOTTED_SCALES:
+            times = bench.measure("computation", scale)
+            points.append((times["python"], times["python"] / times["swarm"]))
+            print("{:6.1f} s under python, speed-up {:.2f}".format(*points[-1]), flush=True)
+    subprocess.run([python, PROGRAMS / "plot_speedup.py", json.dumps(points), image], check=True)
+
+
+def compare_workloads(directory: Path, names: Sequence[str], *, swarm: str, scale: float, runs: int) -> None:
+    """Print the median times of some workloads, beside each of their references."""
+    with _open_bench(directory, swarm) as bench:
         print(f"{'':12}{'first run':>10}{'median':>10}{'reference':>23}{'ratio':>8}")
         for name in names:
             times = [bench.measure(name, scale) for _ in range(runs)]

@@ -75,7 +75,7 @@ PROGRAMS = (
     Program("nibabel", "medicine", Files.PYTHON, "denoise_scans.py", 2.5),
     Program("astropy", "astronomy", Files.PYTHON, "subtract_sky.py night.ini", 3),
     Program("sacremoses", "language", Files.NONE, "sacremoses -q -j 2 tokenize", 120, stdin="corpus.txt"),
-    Program("pyrodigal", "genomics", Files.NONE, "pyrodigal -i contigs.fna -p meta -j 4 --pool process", 0.7),
+    Program("pyrodigal", "genomics", Files.NONE, "pyrodigal -i contigs.fna -p meta -j 4 --pool process", 2),
     Program("photutils", "astronomy", Files.NONE, "deblend_stars.py {size}", 12),
     Program("mesa", "sociology", Files.NONE, "sweep_segregation.py {size}", 4),
     Program("salib", "epidemiology", Files.NONE, "rank_parameters.py {size}", 1),

@@ -89,10 +89,10 @@ class Runner:
         assert done.returncode == 0, done.stderr
         return done.stdout.partition(".")[0]
 
-    def load_expected(self, program: Program) -> Run:
+    def load_expected(self, program: Program, *, is_fresh: bool = False) -> Run:
         """Return the run under ``python``. It is kept until the program or its size changes."""
         path = self._prepare_case(program) / "expected.json"
-        if not path.exists():
+        if is_fresh or not path.exists():
             is_script = program.command.split()[0].endswith(".py")
             run = self._run(program, ["python"] if is_script else [], "python")
             assert run.exit_code == 0, run.stderr or run.stdout
