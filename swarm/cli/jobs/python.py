@@ -11,6 +11,7 @@ import click
 
 from swarm.cli.base import Command
 from swarm.cli.jobs.python_options import OPTIONS, PLACES, start_program
+from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.launcher.commands import has_flag, locate_command, split_flags
 from swarm.errors import ConfigurationError
 
@@ -55,6 +56,7 @@ def python(arguments: tuple[str, ...], **options: Any) -> None:
     before the script.
     """
     if not arguments:
+        resolve_places(options["on"])  # this says so if --on has taken the script
         raise click.UsageError("name a script, an installed command, or a module with -m")
     if sum(options[name] for name in PLACES) > 1:
         raise click.UsageError("use only one of --local, --with-local and --no-local")

@@ -198,7 +198,10 @@ class JobLane(Lane):
         def read() -> tuple[bool, Any]:
             outcome = outcomes.read(index, author, self._swarm.gaps)
             if gap := outcomes.verdict.explain(index):
-                get_summary().add_gap(call.id, call.context.name + summarize_calls([call]), gap)
+                text = call.context.name + summarize_calls([call])
+                if gap.loses_output and outcomes.count > 1:  # a worker names only a few outputs for each task
+                    text = f"the group of {text}"
+                get_summary().add_gap(call.id, text, gap)
             return outcome
 
         return read

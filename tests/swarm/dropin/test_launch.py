@@ -51,6 +51,10 @@ def run(tmp_path):
     return run
 
 
+def test_a_forgotten_host_is_not_reported_as_a_missing_script(run):
+    assert "expected a host's name before the script" in run("", "--on", exit_code=2)
+
+
 def test_a_late_module_gets_our_packages_and_the_program_keeps_its_own(run):
     source = """
         import sys, threading
