@@ -10,9 +10,8 @@ This module works around several pitfalls of trio-websocket:
 from __future__ import annotations
 
 import ssl
-import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
@@ -27,6 +26,7 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode
 from swarm.net.error_text import reason_of
 from swarm.net.proxy import find_proxy, proxy_of
+from swarm.process.platform import set_tcp_cork
 
 __all__: list[str] = []
 
@@ -80,11 +80,10 @@ async def close_websocket(socket: WebSocketConnection) -> None:
 
 
 def hold_output(socket: WebSocketConnection, *, is_held: bool) -> None:
-    """Make Linux hold small messages for up to 200 ms, or send those that it holds together. TLS is left alone."""
+    """Hold small messages briefly, or send those that are held together. TLS is left alone."""
     stream = getattr(socket, "_stream", None)  # there is no public attribute for it
-    if sys.platform == "linux" and isinstance(stream, trio.SocketStream):
-        with suppress(OSError):  # it has closed
-            stream.setsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK, is_held)
+    if isinstance(stream, trio.SocketStream):
+        set_tcp_cork(stream.socket, is_corked=is_held)
 
 
 async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:

@@ -178,6 +178,13 @@ def _read_group_limits(filesystem: Path, controller: str, v2_names: list[str], v
     return limits
 
 
+def set_tcp_cork(connection: Any, *, is_corked: bool) -> None:
+    """Make a socket hold partial packets for up to 200 ms, or send them now. On macOS, it never holds them."""
+    if _IS_LINUX:
+        with contextlib.suppress(OSError):  # it has closed
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, is_corked)
+
+
 @functools.cache
 def keep_freed_memory() -> None:
     """Make glibc reuse the memory of large values, instead of returning it to the system and faulting it in again.
