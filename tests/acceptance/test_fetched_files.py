@@ -319,13 +319,14 @@ LEFT = """
 import multiprocessing, os, tempfile
 
 def start():
-    global scratch, directory
+    global scratch, directory, parts
     scratch = tempfile.NamedTemporaryFile(suffix=".scratch")
     directory = tempfile.TemporaryDirectory(suffix=".scratch")
-    tempfile.mkstemp(dir=directory.name)
+    parts = tempfile.mkdtemp(prefix="part-")
 
 def write():
-    os.close(tempfile.mkstemp(prefix="part-")[0])
+    tempfile.mkstemp(dir=directory.name)
+    tempfile.mkstemp({where})
 
 with multiprocessing.Pool(initializer=start) as pool:
     pool.apply(int)
@@ -333,8 +334,9 @@ with multiprocessing.Pool(initializer=start) as pool:
 """
 
 
-def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller):
-    done = run(caller, "--on", "other", "--no-local", "left.py", files={"left.py": LEFT})
+@pytest.mark.parametrize("where", ["prefix='part-'", "dir=parts"])
+def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller, where):
+    done = run(caller, "--on", "other", "--no-local", "left.py", files={"left.py": LEFT.format(where=where)})
 
     assert "left a temporary file on its worker" in " ".join(done.stderr.split())
     assert "/part-" in done.stderr

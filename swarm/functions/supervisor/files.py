@@ -111,6 +111,8 @@ class Files:
             self._note_shared(event)
         elif not self._is_ignored(event):
             self._note_unshared(event, zone)
+        elif event.operation not in READING:
+            self._review_scratch(event.path)
         if self.listener is not None and not event.is_library:
             self._announce(event, zone, self.listener)
 
@@ -166,6 +168,13 @@ class Files:
         if not event.is_library:
             return False
         return self._surroundings.is_hidden(event.path) or self._surroundings.is_installed(event.path)
+
+    def _review_scratch(self, path: str) -> None:
+        """Look for leftovers again if a call writes to a scratch path of an import or an earlier task."""
+        top = self._find_created(path)
+        if top is not None and top not in self._new and not self._record.state.is_importing:
+            self._created[top] = self._created[top]._replace(call=self._record.state.call)
+            self._new.add(top)
 
     def _note_shared(self, event: Event) -> None:
         view = self._surroundings.view
