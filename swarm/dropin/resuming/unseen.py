@@ -90,8 +90,13 @@ def iter_changed(
     Moving a directory changes the path of each file in it, although those keep their times.
     """
     roots = set(map(os.fsencode, paths))
-    yield from (path for path in roots if _is_changed_file(path, periods_ns))
-    pending = collections.deque((root, periods_ns) for root in sorted(roots, reverse=True))
+    moved = {parent for parent in _list_parents(roots) if _was_moved(parent, periods_ns)}
+    pending: collections.deque[tuple[bytes, Collection[tuple[int, int]]]] = collections.deque()
+    for root in sorted(roots, reverse=True):
+        own_periods_ns = _ALWAYS if moved & _list_parents([root]) else periods_ns
+        if _is_changed_file(root, own_periods_ns):
+            yield root
+        pending.append((root, own_periods_ns))
     count = 0
     while pending and count < _MAX_SEARCHED:
         directory, periods_ns = pending.popleft()
@@ -106,6 +111,15 @@ def iter_changed(
                 pending.append((path, periods_ns))
             elif _is_changed_file(path, periods_ns):
                 yield path
+
+
+def _list_parents(paths: Iterable[bytes]) -> set[bytes]:
+    """Return the directories above some paths, at any height."""
+    parents = set()
+    for path in paths:
+        while (path := os.path.dirname(path)) not in parents:
+            parents.add(path)
+    return parents
 
 
 def _was_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
