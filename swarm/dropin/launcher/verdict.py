@@ -124,7 +124,8 @@ class Verdict:
     def _advise_on_obstacles(self, host: HostReport) -> str:
         obstacles = [obstacle for _, obstacle in self.pools.obstacles.values()]
         would_limit_paths = not self._names_paths() and self._list_missing_options() & _PATH_FLAGS
-        if would_limit_paths and host.mode == NO_SANDBOX:  # it can fetch any relative path already
+        lacks_path = not _PATH_FLAGS.isdisjoint(obstacles[0].options)
+        if would_limit_paths and lacks_path and host.mode == NO_SANDBOX:  # it can fetch any relative path already
             return f"Without a sandbox, calls cannot use absolute paths, even shared ones. {USE_RELATIVE_PATHS}"
         if not obstacles[0].options or would_limit_paths:
             return obstacles[0].remedy

@@ -51,6 +51,11 @@ def test_the_workers_of_a_place_count_together():
         ),
         ({"obstacles": [reasons.LOCK]}, "its pool uses a lock", reasons.LOCK.remedy),
         (
+            {"obstacles": [reasons.LOCK, MISSING_FILE], "hosts": [LAB1._replace(is_added=True, mode=NO_SANDBOX)]},
+            "its pool uses a lock",
+            reasons.LOCK.remedy,
+        ),
+        (
             {"obstacles": [reasons.WITHHELD_VARIABLE.about("TOKEN")]},
             "TOKEN",
             "  swarm python --env TOKEN --on lab1 main.py 'a b'",
