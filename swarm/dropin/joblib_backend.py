@@ -130,7 +130,8 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
         if (core := self._core) is not None and self._extra_batches:
             processes = core.own.size + (core.helping_processes or 0)
             batches_per_process = (_JOBLIB_BATCHES_PER_PROCESS * core.own.size + self._extra_batches) / processes
-            duration *= _JOBLIB_BATCHES_PER_PROCESS / batches_per_process
+            if batches_per_process > _JOBLIB_BATCHES_PER_PROCESS:  # large arguments can end the reading early
+                duration *= _JOBLIB_BATCHES_PER_PROCESS / batches_per_process
         super().batch_completed(batch_size, duration)
 
     def submit(self, func: Any, callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:

@@ -19,10 +19,10 @@ def settle(backend, *, batches, processes):
     return size
 
 
-@pytest.mark.parametrize("helpers", [0, 1, 4])
-def test_reading_ahead_does_not_shrink_the_batches(helpers):
+@pytest.mark.parametrize(("helpers", "extra", "busy"), [(0, 12, 2), (1, 12, 3), (4, 12, 6), (16, 2, 3)])
+def test_reading_ahead_does_not_shrink_the_batches(helpers, extra, busy):
     backend = SwarmBackend()
     backend._core = SimpleNamespace(own=SimpleNamespace(size=2), helping_processes=helpers, starts_here=True)
-    backend._extra_batches = 12
+    backend._extra_batches = extra
 
-    assert settle(backend, batches=16, processes=2 + helpers) == settle(LokyBackend(), batches=4, processes=2)
+    assert settle(backend, batches=4 + extra, processes=busy) == settle(LokyBackend(), batches=4, processes=2)
