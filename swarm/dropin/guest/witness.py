@@ -7,6 +7,7 @@ import contextlib
 import functools
 import math
 import os
+import resource
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from time import thread_time, time_ns
@@ -85,8 +86,10 @@ class Witness:
         self._search: Final = OutputSearch(_FREE_RESUMED_SEARCH_S if is_resumed else _FREE_SEARCH_S)
         self._started_ns = 0
         self._has_counter: Final = not math.isnan(count_written_bytes())
-        #: The result of ``_count_mapped_bytes`` before the task.
+        #: The kernel's counts before the task.
         self._mapped_bytes = 0.0
+        self._stored_bytes = 0.0
+        self._major_faults = 0
         self._module_count = 0
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
@@ -105,6 +108,8 @@ class Witness:
             self._module_count = len(sys.modules)
             self.files.writes.start_task()
             self._mapped_bytes = _count_mapped_bytes()
+            self._stored_bytes = count_stored_bytes()
+            self._major_faults = _count_major_faults()
             self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
@@ -202,7 +207,12 @@ class Witness:
         return self._printing.find_objection(has_surplus=has_surplus)
 
     def _find_unnamed(self, written: dict[bytes, Identity], *, has_surplus: bool) -> tuple[Found, bool]:
-        if self.files.is_supervised or not (has_surplus or self.files.has_commands):
+        if self.files.is_supervised:
+            return {}, True
+        # A little mapped data looks like the file system's overhead, but mapping a new file also causes a major fault.
+        if _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes:
+            has_surplus = True
+        if not (has_surplus or self.files.has_commands):
             return {}, True
         return self._search.search(self.files.list_directories(written), self._started_ns, has_surplus=has_surplus)
 
@@ -230,6 +240,10 @@ class Witness:
 def _count_mapped_bytes() -> float:
     """Return roughly how much has reached a disk without a write, as through ``mmap``."""
     return count_stored_bytes() - count_written_bytes()
+
+
+def _count_major_faults() -> int:
+    return sum(resource.getrusage(who).ru_majflt for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
 
 
 @functools.cache

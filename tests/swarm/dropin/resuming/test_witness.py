@@ -222,6 +222,29 @@ def test_an_unnamed_output_that_needs_no_write_must_still_exist(record, tmp_path
     assert find_changes(load(records), 0, 1) == [True]
 
 
+MAP = """
+import ctypes, mmap
+def save():
+    descriptor = ctypes.CDLL(None).open(b"folder/result", os.O_CREAT | os.O_RDWR, 0o644)
+    os.ftruncate(descriptor, 4)
+    with mmap.mmap(descriptor, 4) as mapped:
+        mapped[:] = b"text"
+    os.close(descriptor)
+"""
+
+
+def test_a_small_output_that_compiled_code_has_only_mapped_must_still_exist(record, tmp_path):
+    if subprocess.check_output(["stat", "-f", "-c", "%T", tmp_path], text=True).strip() == "tmpfs":
+        pytest.skip("the kernel counts only the pages of a disk")
+    records = [Started(0, {}), *record("save()", before=MAP)]
+    assert load(records).is_complete(("job", 0))
+    assert find_changes(load(records), 0, 1) == [False]
+
+    (tmp_path / "folder/result").unlink()
+
+    assert find_changes(load(records), 0, 1) == [True]
+
+
 def test_the_files_of_a_directory_that_a_command_has_moved_must_still_exist(record, tmp_path):
     (tmp_path / "batch/inner").mkdir(parents=True)
     (tmp_path / "batch/inner/part").write_text("text")
