@@ -57,8 +57,8 @@ def launch_program(
         options["with_local"] = resolve_with_local(options["with_local"])
     program = _find_program(arguments)
     command = [program.python, *allow_variables(program.flags), *program.arguments]
-    if not (places or is_local or options["with_local"] is not None):
-        _note_misplaced_option(arguments)
+    if not is_local and options["with_local"] is None:
+        _note_misplaced_option(arguments, _PLACE_FLAGS - {"--on"} if places else _PLACE_FLAGS)
     launch: dict[str, Any] = {"options": options}
     launch["started_at"] = started_at
     launch |= _describe_command_line(arguments, command)
@@ -123,13 +123,13 @@ def _falling_back(program: _Program, *, is_allowed: bool) -> Iterator[None]:
         os.execv(program.python, [program.python, *program.flags, *program.arguments])  # noqa: S606 -- the user's own
 
 
-def _note_misplaced_option(arguments: Sequence[str]) -> None:
+def _note_misplaced_option(arguments: Sequence[str], flags: frozenset[str]) -> None:
     """Say so if an option that chooses machines follows a script which does not seem to have such an option."""
     _, index = split_flags(arguments)
     if index is None or not arguments[index].endswith(".py"):
         return
     script, *words = arguments[index:]
-    for flag in sorted({word.partition("=")[0] for word in words} & _PLACE_FLAGS):
+    for flag in sorted({word.partition("=")[0] for word in words} & flags):
         with contextlib.suppress(OSError), open(script, "rb") as file:
             if flag.encode() not in file.read():
                 _notify(f"{flag} is passed to {script}. If it is for swarm python, put it first.")

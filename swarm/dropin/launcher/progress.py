@@ -132,4 +132,4 @@ class Progress:
     def _describe_machines(self) -> str:
         if self.is_local:
             return "this machine"
-        return number_of(len(self._workers), "machine") if self._workers else "no result yet"
+        return number_of(len(self._workers), "machine") if self._workers else "no result from workers yet"

@@ -170,3 +170,4 @@ def test_an_option_after_the_script_is_pointed_out(swarm, directory):
     Path("own.py").write_text("OPTIONS = ['--on']")
     assert "--on is passed to plain.py" in swarm("python", "plain.py", "--on", "a").stderr
     assert "--on" not in swarm("python", "own.py", "--on", "a").stderr
+    assert "--no-local is passed to plain.py" in swarm("python", "--on", "false -", "plain.py", "--no-local").stderr
