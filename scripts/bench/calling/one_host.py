@@ -46,7 +46,7 @@ WORKLOADS = {
     "start": Workload(6),
     "sequential": Workload(300),
     "computation": Workload(100, ()),
-    "search": Workload(0, ()),
+    "search": Workload(0, (), host=ADDED_HOST),
     "new-host": Workload(0, (), host=NEW_HOST),
     "photographs": Workload(500, (), host=ADDED_HOST),
     "arguments": Workload(100, moves_data=True),
