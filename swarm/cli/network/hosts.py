@@ -211,9 +211,7 @@ def _clean_host(place: Place, removed: Sequence[AddedHost]) -> None:
     try:
         size_bytes = sum(delete_cache(one) for one in places if _find_identity(one) == identity)
     except SwarmError as exc:
-        hint = "to see the added hosts, run: swarm hosts list"
-        if removed:
-            hint = f"to try again, run: swarm hosts remove {shell.quote(place.text)}"
+        hint = f"if the name is right, try again: swarm hosts remove {shell.quote(place.text)}"
         raise SwarmError(f"cannot delete the cache on {place.text}: {exc}", hint=hint) from None
     click.echo(f"Deleted {format_bytes(size_bytes)} on {place.text}." if size_bytes else f"{place.text} has no cache.")
 
