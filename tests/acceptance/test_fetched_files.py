@@ -334,13 +334,35 @@ with multiprocessing.Pool(initializer=start) as pool:
 """
 
 
-@pytest.mark.parametrize("where", ["prefix='part-'", "dir=parts"])
-def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller, where):
+@pytest.mark.parametrize(
+    ("where", "name"), [("prefix='part-'", "/part-"), ("prefix='.part-'", "/.part-"), ("dir=parts", "/part-")]
+)
+def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller, where, name):
     done = run(caller, "--on", "other", "--no-local", "left.py", files={"left.py": LEFT.format(where=where)})
 
     assert "left a temporary file on its worker" in " ".join(done.stderr.split())
-    assert "/part-" in done.stderr
+    assert name in done.stderr
     assert ".scratch" not in done.stderr
+
+
+HIDDEN = """
+import glob, multiprocessing, os, tempfile, time
+
+def write(prefix):
+    time.sleep(0.4)
+    os.close(tempfile.mkstemp(prefix=prefix)[0])
+
+prefix = f".part-{os.urandom(8).hex()}"
+with multiprocessing.Pool(2) as pool:
+    pool.map(write, [prefix] * 80, chunksize=1)
+print(len([os.remove(path) for path in glob.glob(f"{tempfile.gettempdir()}/{prefix}*")]))
+"""
+
+
+def test_no_hidden_temporary_file_is_lost_on_an_added_host(caller):
+    done = run(caller, "--on", "box", "hidden.py", files={"hidden.py": HIDDEN})
+
+    assert done.stdout == "80\n", done.stderr
 
 
 CACHED = """

@@ -337,8 +337,7 @@ class Files:
             return
         # The program may find it by its prefix, or through another file.
         name = self._surroundings.shorten(path)
-        is_visible = name.startswith(TEMPORARY) and "/." not in name
-        if is_visible and not created.is_library and _has_file(path):
+        if name.startswith(TEMPORARY) and not created.is_library and _has_file(path):
             yield Kind.LEFTOVER, name
 
     def _iter_missed(self) -> Iterator[Finding]:
