@@ -309,6 +309,21 @@ def test_a_run_without_the_option_can_be_resumed(user, mapping):
     assert [(user.home / "log").read_text().split().count(number) for number in "01235"] == [1] * 5
 
 
+def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_changed(user):
+    source = """
+        import ctypes, multiprocessing, os
+        def read(_):
+            return os.read(ctypes.CDLL(None).open(b"data/input", os.O_RDONLY), 3)
+        print(multiprocessing.Pool(1).map(read, [0]))
+        """
+    write_files(user.home, {"data/input": "old", "data/other": "old", "new/input": "new", "new/other": "new"})
+    assert user.run(source, "--resume").stdout == "[b'old']\n"
+    (user.home / "data").rename(user.home / ".old")
+    (user.home / "new").rename(user.home / "data")
+    (user.home / "data/other").unlink()
+    assert "no call is known to depend on them: data/input" in " ".join(user.run(source, "--resume").stderr.split())
+
+
 def test_resuming_compares_the_globals_that_the_forks_had(user):
     source = """
         import multiprocessing

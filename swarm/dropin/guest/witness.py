@@ -157,6 +157,7 @@ class Witness:
                 self._held.list_databases(written),
                 surplus_bytes,
                 self._list_uncounted_appends(written),
+                self._search.take_inodes(),
             )
         ]
         if values is not None and output is not None:
@@ -209,19 +210,25 @@ class Witness:
     def _find_unnamed(self, written: dict[bytes, Identity], *, has_surplus: bool) -> tuple[Found, bool]:
         if self.files.is_supervised:
             return {}, True
-        # A little mapped data looks like the file system's overhead, but mapping a new file also causes a major fault.
-        if _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes:
-            has_surplus = True
-        if not (has_surplus or self.files.has_commands):
-            return {}, True
-        return self._search.search(self.files.list_directories(written), self._started_ns, has_surplus=has_surplus)
+        # A little mapped data may be the file system's overhead, so it is no surplus, but the search looks for it.
+        # Beside other outputs, only the major fault of mapping a new file may show it.
+        has_faults = _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes
+        return self._search.search(
+            self.files.list_directories(written),
+            self._started_ns,
+            has_surplus=has_surplus or has_faults or self._count_unknown_mapped(written) > 0,
+            has_commands=self.files.has_commands,
+        )
+
+    def _count_unknown_mapped(self, written: dict[bytes, Identity]) -> float:
+        """Return how much more the task has mapped than its known outputs can explain."""
+        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
+        return _count_mapped_bytes() - self._mapped_bytes - sum(sizes) - len(sizes) * _FILE_OVERHEAD_BYTES
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:
         if self.files.is_supervised:
             return 0
-        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
-        limit_bytes = sum(sizes) + len(sizes) * _FILE_OVERHEAD_BYTES + _TASK_OVERHEAD_BYTES
-        if _count_mapped_bytes() - self._mapped_bytes > limit_bytes:
+        if self._count_unknown_mapped(written) > _TASK_OVERHEAD_BYTES:
             return math.nan
         surplus_bytes = self.files.count_surplus(written)
         if surplus_bytes == _SEMAPHORE_BYTES and len(sys.modules) > self._module_count:

@@ -219,6 +219,8 @@ class Witnessed(_Record, frozen=True):
     surplus_bytes: float = 0
     #: The written files to which it may have appended some of that, each with its earlier size.
     initial_sizes: dict[bytes, int] = {}
+    #: The inodes of the searched directories, unless its process has already recorded them.
+    inodes: dict[bytes, int] = {}
 
 
 class Returned(_Record, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import fnmatch
+import functools
 import itertools
 import math
 import os
@@ -11,7 +12,7 @@ import posix
 import stat
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, MutableMapping
 from typing import Final
 
 from swarm.content.file_uses import NO_INPUT_KEY, SCRIPT_KEY, Use, build_key
@@ -83,14 +84,19 @@ def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> se
 
 
 def iter_changed(
-    paths: Iterable[str], periods_ns: Collection[tuple[int, int]], deadline: float = math.inf
+    paths: Iterable[str],
+    periods_ns: Collection[tuple[int, int]],
+    inodes: MutableMapping[bytes, int],
+    deadline: float = math.inf,
 ) -> Iterator[bytes]:
     """Yield the files at or below some paths that were last changed in some periods, apart from code and logs.
 
-    Moving a directory changes the path of each file in it, although those keep their times.
+    Moving a directory changes the path of each file in it, although those keep their times. ``inodes`` has those that
+    directories had before the periods, and gets their present ones.
     """
     roots = set(map(os.fsencode, paths))
-    moved = {parent for parent in _list_parents(roots) if _was_moved(parent, periods_ns)}
+    was_moved = functools.cache(functools.partial(_was_moved, periods_ns=periods_ns, inodes=inodes))
+    moved = set(filter(was_moved, _list_parents(roots)))
     pending: collections.deque[tuple[bytes, Collection[tuple[int, int]]]] = collections.deque()
     for root in sorted(roots, reverse=True):
         own_periods_ns = _ALWAYS if moved & _list_parents([root]) else periods_ns
@@ -100,7 +106,7 @@ def iter_changed(
     count = 0
     while pending and count < _MAX_SEARCHED:
         directory, periods_ns = pending.popleft()
-        if _was_moved(directory, periods_ns):
+        if was_moved(directory):
             periods_ns = _ALWAYS
         entries = _list_entries(directory)[: _MAX_SEARCHED - count]
         count += len(entries)
@@ -122,14 +128,20 @@ def _list_parents(paths: Iterable[bytes]) -> set[bytes]:
     return parents
 
 
-def _was_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
-    """Return whether a directory was moved in some periods. That changes its parent and itself, but no entry."""
+def _was_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]], inodes: MutableMapping[bytes, int]) -> bool:
+    """Return whether a directory was moved to its path in some periods, and note its inode."""
     try:
         status = posix.stat(directory)
         parent = posix.stat(directory + b"/..")
     except OSError:
         return False
     changed_ns = status.st_ctime_ns
+    earlier_inode = inodes.get(directory)
+    if earlier_inode != status.st_ino:
+        inodes[directory] = status.st_ino
+    if earlier_inode is not None:  # some file systems choose new inodes at each mount, so the time counts too
+        return earlier_inode != status.st_ino and any(start < changed_ns for start, _ in periods_ns)
+    # A move changes the directory and its parent, but none of its entries.
     if changed_ns == status.st_mtime_ns or parent.st_mtime_ns < changed_ns - FILE_CLOCK_NS:
         return False
     return any(start < changed_ns < end for start, end in periods_ns)
