@@ -129,6 +129,7 @@ class HostsApi:
     async def prepare(self) -> None:
         """Let the program send code, and cancel the calls that a killed program has left."""
         ledger = self._server.ledger
+        ledger.sync_only_results()  # a power failure also ends the program, and --resume submits its calls again
         await ledger.call(AllowCode(owner=OPERATOR, who=OPERATOR))
         for job in await ledger.read(_list_unfinished):
             await ledger.call(CloseJob(job=job, owner=None))

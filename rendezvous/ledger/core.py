@@ -52,7 +52,7 @@ from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
 from rendezvous.policy.leases import REARM_S
 from swarm.errors import LedgerUnavailable
-from swarm.model import CRAWL_KIND, TaskId
+from swarm.model import CRAWL_KIND, TERMINAL, TaskId
 from swarm.process.lazy import lazy_function
 
 if TYPE_CHECKING:
@@ -228,6 +228,9 @@ class LedgerCore:
     def close(self) -> None:
         self._connection.close()
 
+    def sync_only_results(self) -> None:
+        self._connection.is_lazy = True
+
     @property
     def session_id(self) -> int | None:
         """The PostgreSQL backend PID of the writer's session, or None on SQLite."""
@@ -319,6 +322,8 @@ class LedgerCore:
             timeline.start_segment(tx, after=before)
         tx.finish()
         self._connection.commit(tx.events[-1].id if tx.events else None)
+        if self._connection.is_lazy and any(event.to in TERMINAL for event in tx.events):
+            self._connection.sync()
         if starts_segment:
             self._segment_at = now
         self._record_commit(tx)

@@ -182,6 +182,10 @@ class Ledger:
         """The number of operations queued for the writer."""
         return self._queue.qsize()
 
+    def sync_only_results(self) -> None:
+        """Let a power failure undo the commits since a task last finished. Requesters must be able to repeat those."""
+        self._core.sync_only_results()
+
     # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def call(self, op: Operation[Answer]) -> Answer:

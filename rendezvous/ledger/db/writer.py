@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -160,9 +161,11 @@ class Writer(ABC):
     Attributes:
         session_id: the backend PID of the latest connection, or None on SQLite. Any thread may read it.
         has_server: True if queries cost a round trip, which makes prefetching cheaper than querying again.
+        is_lazy: on SQLite, a commit survives a power failure only after ``sync``. Any thread may set it once.
     """
 
     has_server = False
+    is_lazy = False
 
     def __init__(self, engine: LedgerEngine) -> None:
         self.session_id: int | None = None
@@ -234,6 +237,9 @@ class Writer(ABC):
     def commit(self, last_event: int | None) -> None:
         """Commit durably, and notify other roots of ``last_event``, the last event written by the transaction."""
 
+    def sync(self) -> None:  # noqa: B027 -- only SQLite can be lazy
+        """Make all commits so far durable."""
+
     @abstractmethod
     def rollback(self) -> None:
         """Roll back a healthy transaction. After an error, use ``close`` instead."""
@@ -278,6 +284,8 @@ class _SqliteWriter(Writer):
         """Do nothing: the engine has already disabled implicit transactions."""
 
     def _begin(self) -> dict[str, int]:
+        if self.is_lazy:
+            self._cursor.execute("PRAGMA synchronous=NORMAL")
         self._cursor.execute("BEGIN IMMEDIATE")
         return dict(self._cursor.execute("SELECT name, value FROM counters").fetchall())
 
@@ -325,6 +333,14 @@ class _SqliteWriter(Writer):
     def commit(self, last_event: int | None) -> None:
         del last_event  # there are no other roots to notify
         self._execute(_COMMIT, ())
+
+    def sync(self) -> None:
+        # The pragma cannot change within a transaction. SQLite has no lock on this file, so closing it releases none.
+        try:
+            with open(f"{self._engine.url.database}-wal", "rb") as log:
+                os.fsync(log.fileno())
+        except OSError as exc:
+            raise unavailable(self._engine, exc) from exc
 
     def rollback(self) -> None:
         with self._translate_errors():

@@ -95,6 +95,22 @@ async def test_two_hundred_concurrent_callers_get_results(database: str) -> None
     assert [event.id for event in received] == list(range(1, 601))
 
 
+async def test_a_private_root_reports_no_result_that_it_could_not_sync(tmp_path: Path) -> None:
+    async with opened(tmp_path / "ledger.db") as ledger:
+        ledger.sync_only_results()
+        await ledger.call(submission(new_task(), new_task()))
+        grants = (await ledger.call(poll(want=2))).granted
+        first, second = (DoneItem(task=one.task.id, fence=one.fence, cid=CID, size_bytes=1) for one in grants)
+        (ended,) = (await ledger.call(poll(done=(first,)))).ended
+        assert ended.outcome is Status.COMPLETED
+
+        (tmp_path / "ledger.db-wal").unlink()  # SQLite can still write to it, but nobody can open it for a sync
+
+        assert isinstance(await ledger.call(submission(new_task())), SubmitResult)
+        with pytest.raises(LedgerUnavailable):
+            await ledger.call(poll(done=(second,)))
+
+
 async def test_write_is_visible_on_return_and_after_reopening(database: str) -> None:
     async with opened(database) as ledger:
         result = await ledger.call(submission(new_task()))
