@@ -8,8 +8,9 @@ Blocks are recorded in the ledger before they are stored. A garbage collection t
 block for being recent.
 
 The jobs of a private root end with its process, so it keeps inputs only to save their next upload. An input that
-arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. Its
-leaves are verified only by the workers, because the program has just hashed them on this machine.
+arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. The
+leaves of a larger one are stored as they are, because only added hosts can read that store, and they may have any input.
+Leaves of both kinds are verified only by the workers, because the program has just hashed them on this machine.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ class InputStore:
         self._store = store
         self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
         self._recent = RecentBlocks()
+        #: The unencrypted leaves that this process has stored. Those of an earlier one may have been damaged since.
+        self._new_leaves: set[Cid] = set()
         self.transient: TransientBlocks | None = None
 
     async def add(
@@ -66,7 +69,7 @@ class InputStore:
         """Verify and store blocks of an input. Without its CID, each block is an input of its own.
 
         Raises:
-            ContentMismatch: A block does not match its CID. Transient leaves are not checked.
+            ContentMismatch: A block does not match its CID. A private root does not check leaves.
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
@@ -78,6 +81,7 @@ class InputStore:
         if refusal is None:
             if sealed:
                 await self._store.put_verified(sealed)
+                self._new_leaves.update(cid for cid, name in names.items() if name == cid)
             for cid, data in blocks:
                 self._recent.add(names[cid], data)
         return refusal
@@ -121,8 +125,10 @@ class InputStore:
             return recent
         if self.transient is not None and block.stored in self.transient:
             return await asyncio.to_thread(self.transient.read, block.stored)
+        if block.stored == cid and cid not in self._new_leaves:
+            return await self._store.get(cid)
         if (data := self._unseal(cid, block, await self._store.get_unverified(block.stored))) is not None:
-            return data  # decryption has authenticated it
+            return data  # decryption has authenticated it, unless it is a new leaf
         return self._unseal(cid, block, await self._store.get(block.stored))
 
     async def read_small(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, bytes | None]:
@@ -139,8 +145,8 @@ class InputStore:
         return found
 
     def _unseal(self, cid: Cid, block: StoredBlock, sealed: bytes | None) -> bytes | None:
-        if sealed is None:
-            return None
+        if sealed is None or block.stored == cid:
+            return sealed
         try:
             return ChaCha20Poly1305(self._derive_key(block.owner, cid)).decrypt(_NONCE, sealed, None)
         except InvalidTag:  # the ledger was copied to a root with another key
@@ -162,6 +168,8 @@ class InputStore:
         return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
 
     def _seal(self, owner: str, cid: Cid, data: bytes) -> CompressedBlock:
+        if self.transient is not None and is_raw(cid):
+            return CompressedBlock(cid, len(data), wrap(data))
         verify_block(cid, data)
         encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
