@@ -377,7 +377,10 @@ class Scheduler:
 
     def _feed_workers(self, workers: Lane, endings: _Endings) -> None:
         groups = self._lanes[workers]
-        while (first := self._peek_for_workers(workers, endings)) is not None and self._has_room(workers, first):
+        # A submission costs much more than each of its tasks, so many workers get their next groups together.
+        wanted = max(1, workers.size // 2)
+        while (first := self._peek_for_workers(workers, endings)) and self._count_room(workers, first) >= wanted:
+            wanted = 1
             pace = self._paces[workers, first.context.name]
             size = pace.choose_size(len(self._waiting), workers.size, workers.round_trip_s, workers.size - len(groups))
             group = take_group(self._waiting, pace, size)
@@ -385,20 +388,20 @@ class Scheduler:
                 group.start()
             self._start(workers, group, endings)
 
-    def _has_room(self, workers: Lane, first: Call) -> bool:
-        """Return whether the workers should get the first waiting call now."""
+    def _count_room(self, workers: Lane, first: Call) -> int:
+        """Return the number of further groups that the workers may have, beginning with the first waiting call."""
         groups = self._lanes[workers]
         is_ordered = workers.size == self._own.size == 1  # a pool of one process runs its calls in order
         if is_ordered and self._skipped and (groups or self._deliveries):
-            return False
+            return 0
         if is_ordered and groups and len(next(reversed(groups)).calls) > 1:
-            return False  # that group may return some
+            return 0  # that group may return some
         limit = _GROUPS_PER_PROCESS * workers.size
         if not self._paces[workers, first.context.name].call_s:  # until then, each group has one call
             limit //= 2
         if first.is_fixed or first.is_alone or (len(self._waiting) > 1 and not can_join(first, self._waiting[1])):
             limit += _MAX_EXTRA_GROUPS
-        return len(groups) < limit
+        return limit - len(groups)
 
     def _offer(self, workers: Lane, endings: _Endings) -> None:
         """Give workers the calls that they would start sooner than the own lane."""

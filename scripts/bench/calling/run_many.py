@@ -16,7 +16,7 @@ import time
 
 import psutil
 
-WARM_UP_ROUNDS = 12
+WARM_UP_ROUNDS = 16
 ROUNDS = 15
 
 
@@ -38,8 +38,9 @@ if __name__ == "__main__":
     processes = int(sys.argv[1])
     with multiprocessing.Pool() as pool:
         results = pool.imap_unordered(time.sleep, [1] * processes * (WARM_UP_ROUNDS + ROUNDS))
-        list(itertools.islice(results, processes * WARM_UP_ROUNDS))
-        counted = list_processes()
+        next(results)
+        counted = list_processes()  # this is slow, and results that arrived meanwhile would seem to cost nothing
+        list(itertools.islice(results, processes * WARM_UP_ROUNDS - 1))
         before = [sum(one.cpu_times()[:2]) for one in counted]
         started_at = time.monotonic()
         calls = len(list(results))

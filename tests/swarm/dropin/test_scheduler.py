@@ -253,6 +253,19 @@ def test_only_a_pool_of_one_process_waits_for_each_group_of_a_single_worker(proc
     assert (len(workers.running) > 1) == is_overlapped
 
 
+def test_many_workers_get_their_next_groups_together():
+    workers = FakeLane("workers", call_s=10.0)
+    workers.size = 8
+    futures = submit(Scheduler(FakeLane("own"), workers), 101)
+    counts = []
+    for _ in range(6):
+        workers.finish_first()
+        counts.append(len(workers.running))
+    assert counts == [32, 31, 30, 29, 32, 31]
+    drain(workers)
+    assert list_results(futures) == ["workers"] * 101
+
+
 def test_one_slow_task_does_not_decide_the_round_trip():
     scheduler, tasks, _ = schedule(1)
     lane = scheduler._workers
