@@ -229,7 +229,7 @@ class LedgerCore:
         self._connection.close()
 
     def sync_only_results(self) -> None:
-        self._connection.is_lazy = True
+        self._connection.defers_sync = True
 
     @property
     def session_id(self) -> int | None:
@@ -322,7 +322,7 @@ class LedgerCore:
             timeline.start_segment(tx, after=before)
         tx.finish()
         self._connection.commit(tx.events[-1].id if tx.events else None)
-        if self._connection.is_lazy and any(event.to in TERMINAL for event in tx.events):
+        if self._connection.defers_sync and any(event.to in TERMINAL for event in tx.events):
             self._connection.sync()
         if starts_segment:
             self._segment_at = now

@@ -272,6 +272,7 @@ def _finish() -> None:
     if runs is None:
         return
     error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
+    runs.survey.finish()
     with LOCK:
         runs.history.close()
     is_interrupted = runs.is_interrupted or isinstance(error, KeyboardInterrupt)
@@ -288,12 +289,14 @@ def _finish() -> None:
 def _list_unseen(runs: Runs) -> None:
     """Name the files on which reused calls could depend in a way that is not recorded."""
     history = runs.history
+    has_author = runs.local_tasks.has_author
     with LOCK:
         paths = history.list_unread_changes()
         if _program.local_runs:
             shared = [root for roots in _program.trackers for root in roots]
             paths |= runs.list_unrecorded_changes(min(_program.local_runs), shared)
         unread = set(map(show_path, paths)).difference(_causes)
+        lost = {show_path(path) for path in runs.survey.list_lost(_program.local_runs) if not has_author(path)}
         touched = set(map(show_path, runs.local_tasks.touched))
         if history.has_valid_command:
             touched.update(map(show_path, history.touched - history.edited))
@@ -303,6 +306,7 @@ def _list_unseen(runs: Runs) -> None:
     for heading, names in (
         ("The previous run replaced these files after calls that may have read them:", replaced),
         ("These files have changed, but no call is known to depend on them:", unread),
+        ("These files appeared during the run whose calls were reused, and are gone:", lost),
         ("Reused calls have run commands, and these files have new times:", touched),
     ):
         if names:

@@ -324,6 +324,49 @@ def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_chan
     assert "no call is known to depend on them: data/input" in " ".join(user.run(source, "--resume").stderr.split())
 
 
+def resume_without_advice(user, source):
+    messages = user.run(source, "--resume").stderr
+    assert messages.endswith("Reused the results of 1 of 1 call.\n")
+    assert "without --resume" not in messages
+
+
+def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_write(user):
+    source = """
+        import ctypes, multiprocessing
+        def make(_):
+            libc = ctypes.CDLL(None)
+            libc.rename(b"old", b"moved"), libc.link(b"input", b"linked"), libc.symlink(b"input", b"pointer")
+            return libc.close(libc.creat(b"empty", 0o644))
+        print(multiprocessing.Pool(1).map(make, [0]))
+        """
+    write_files(user.home, {"old": "text", "input": "text"})
+    assert user.run(source, "--resume").stdout == "[0]\n"
+    resume_without_advice(user, source)
+    for name in ("empty", "linked", "moved", "pointer"):
+        (user.home / name).unlink()
+    assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
+
+
+def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_empty(user):
+    source = """
+        import multiprocessing, os, pathlib, shutil
+        os.mkdir("new")
+        with multiprocessing.Pool(1) as pool, open("new/part", "w") as file:
+            pathlib.Path("lock").touch()
+            print(pool.map(abs, [1], 1), file=file)
+        os.unlink("lock")
+        shutil.rmtree("out", ignore_errors=True)
+        os.rename("new", "out")
+        pathlib.Path("done").touch()
+        """
+    write_files(user.home, {"data/input": "text"})
+    user.run(source, "--resume")
+    for _ in range(2):
+        (user.home / "data").chmod(0o700)
+        (user.home / "done").unlink()
+        resume_without_advice(user, source)
+
+
 def test_resuming_compares_the_globals_that_the_forks_had(user):
     source = """
         import multiprocessing

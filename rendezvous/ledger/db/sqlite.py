@@ -3,7 +3,8 @@
 Importing SQLAlchemy and defining the tables would take a third of the root's start-up. The ledger's statements are
 plain SQL, so only upgrades, backups and PostgreSQL need it.
 
-The ledger uses WAL with ``synchronous=FULL``, so a committed transaction survives a power failure.
+The ledger uses WAL with ``synchronous=FULL``, so a committed transaction survives a power failure. A private root
+is the exception; see ``Writer.defers_sync``.
 """
 
 from __future__ import annotations

@@ -161,11 +161,11 @@ class Writer(ABC):
     Attributes:
         session_id: the backend PID of the latest connection, or None on SQLite. Any thread may read it.
         has_server: True if queries cost a round trip, which makes prefetching cheaper than querying again.
-        is_lazy: on SQLite, a commit survives a power failure only after ``sync``. Any thread may set it once.
+        defers_sync: on SQLite, a commit then survives a power failure only after ``sync``. Any thread may set it.
     """
 
     has_server = False
-    is_lazy = False
+    defers_sync = False
 
     def __init__(self, engine: LedgerEngine) -> None:
         self.session_id: int | None = None
@@ -235,9 +235,9 @@ class Writer(ABC):
 
     @abstractmethod
     def commit(self, last_event: int | None) -> None:
-        """Commit durably, and notify other roots of ``last_event``, the last event written by the transaction."""
+        """Commit, and notify other roots of ``last_event``, the last event written by the transaction."""
 
-    def sync(self) -> None:  # noqa: B027 -- only SQLite can be lazy
+    def sync(self) -> None:  # noqa: B027 -- only SQLite defers it
         """Make all commits so far durable."""
 
     @abstractmethod
@@ -284,7 +284,7 @@ class _SqliteWriter(Writer):
         """Do nothing: the engine has already disabled implicit transactions."""
 
     def _begin(self) -> dict[str, int]:
-        if self.is_lazy:
+        if self.defers_sync:  # it may have been set since the connection was opened
             self._cursor.execute("PRAGMA synchronous=NORMAL")
         self._cursor.execute("BEGIN IMMEDIATE")
         return dict(self._cursor.execute("SELECT name, value FROM counters").fetchall())

@@ -16,7 +16,6 @@ from typing import Final
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder, is_user_path
-from swarm.dropin.guest.unnamed_outputs import OutputSearch
 from swarm.dropin.resuming.records import (
     Begun,
     Found,
@@ -29,6 +28,7 @@ from swarm.dropin.resuming.records import (
     observe,
     open_writer,
 )
+from swarm.dropin.resuming.unnamed_outputs import OutputSearch
 from swarm.functions.file_events import READING, Operation
 from swarm.functions.wrappers import watch_method
 from swarm.process.open_files import has_unnamed_shared_memory
@@ -39,9 +39,6 @@ __all__: list[str] = []
 
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.
 _FREE_S: Final = 0.1
-#: The same for the search for unnamed outputs, without and with that option.
-_FREE_SEARCH_S: Final = 0.05
-_FREE_RESUMED_SEARCH_S: Final = 1.0
 #: Creating a semaphore writes this much. The import of joblib does that to test whether it can.
 _SEMAPHORE_BYTES: Final = 32
 #: The kernel's count of stored bytes includes the file system's own data, for a task and for each of its files.
@@ -83,7 +80,7 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
-        self._search: Final = OutputSearch(_FREE_RESUMED_SEARCH_S if is_resumed else _FREE_SEARCH_S)
+        self._search: Final = OutputSearch(is_resumed=is_resumed)
         self._started_ns = 0
         self._has_counter: Final = not math.isnan(count_written_bytes())
         #: The kernel's counts before the task.
@@ -157,7 +154,6 @@ class Witness:
                 self._held.list_databases(written),
                 surplus_bytes,
                 self._list_uncounted_appends(written),
-                self._search.take_inodes(),
             )
         ]
         if values is not None and output is not None:
@@ -210,25 +206,19 @@ class Witness:
     def _find_unnamed(self, written: dict[bytes, Identity], *, has_surplus: bool) -> tuple[Found, bool]:
         if self.files.is_supervised:
             return {}, True
-        # A little mapped data may be the file system's overhead, so it is no surplus, but the search looks for it.
-        # Beside other outputs, only the major fault of mapping a new file may show it.
-        has_faults = _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes
-        return self._search.search(
-            self.files.list_directories(written),
-            self._started_ns,
-            has_surplus=has_surplus or has_faults or self._count_unknown_mapped(written) > 0,
-            has_commands=self.files.has_commands,
-        )
-
-    def _count_unknown_mapped(self, written: dict[bytes, Identity]) -> float:
-        """Return how much more the task has mapped than its known outputs can explain."""
-        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
-        return _count_mapped_bytes() - self._mapped_bytes - sum(sizes) - len(sizes) * _FILE_OVERHEAD_BYTES
+        # A little mapped data looks like the file system's overhead, but mapping a new file also causes a major fault.
+        if _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes:
+            has_surplus = True
+        if not (has_surplus or self.files.has_commands):
+            return {}, True
+        return self._search.search(self.files.list_directories(written), self._started_ns, has_surplus=has_surplus)
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:
         if self.files.is_supervised:
             return 0
-        if self._count_unknown_mapped(written) > _TASK_OVERHEAD_BYTES:
+        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
+        limit_bytes = sum(sizes) + len(sizes) * _FILE_OVERHEAD_BYTES + _TASK_OVERHEAD_BYTES
+        if _count_mapped_bytes() - self._mapped_bytes > limit_bytes:
             return math.nan
         surplus_bytes = self.files.count_surplus(written)
         if surplus_bytes == _SEMAPHORE_BYTES and len(sys.modules) > self._module_count:

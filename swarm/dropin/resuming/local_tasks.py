@@ -260,7 +260,7 @@ class LocalTasks:
             found = self._found[job]
             # The program writes these itself, and reading one would release its locks on it.
             paths = found.keys() - {os.fsencode(file.path) for file in list_writable_files()}
-            unnamed = (path for path in paths if not self._has_author(path))
+            unnamed = (path for path in paths if not self.has_author(path))
             self._lost[job] = {path for path in unnamed if not (_is_kept(path, *found[path]) or is_ignored(path))}
         lost = self._lost[job]
         return next(iter(lost.intersection(record.found) if record.has_found_all else lost), None)
@@ -273,11 +273,11 @@ class LocalTasks:
             for path, size_bytes in task.initial_sizes.items():
                 sizes[path] += (size_bytes, task.written[path].size_bytes)
         for path, (version, _) in self._found[job].items():
-            if not self._has_author(path):
+            if not self.has_author(path):
                 sizes[path] += (0, version.size_bytes)
         return sum(task.surplus_bytes for task in tasks) == sum(max(one) - min(one) for one in sizes.values())
 
-    def _has_author(self, path: bytes) -> bool:
+    def has_author(self, path: bytes) -> bool:
         """Return whether a file is a recorded output, or belongs to a recorded database or temporary directory."""
         if any(path.removesuffix(suffix) in self.outputs for suffix in _DATABASE_SUFFIXES):
             return True

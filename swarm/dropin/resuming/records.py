@@ -219,8 +219,6 @@ class Witnessed(_Record, frozen=True):
     surplus_bytes: float = 0
     #: The written files to which it may have appended some of that, each with its earlier size.
     initial_sizes: dict[bytes, int] = {}
-    #: The inodes of the searched directories, unless its process has already recorded them.
-    inodes: dict[bytes, int] = {}
 
 
 class Returned(_Record, frozen=True):
@@ -234,6 +232,16 @@ class Discarded(_Record, frozen=True):
     """A task whose result must not be used."""
 
     task: TaskKey
+
+
+class Surveyed(_Record, frozen=True):
+    """What the program's search of its working directory has found since its previous one. See ``survey``."""
+
+    #: The files that were moved, linked or created without a write, and the earlier ones that no longer exist.
+    appeared: list[bytes]
+    gone: list[bytes]
+    #: The inodes of the directories that are new or have been replaced.
+    inodes: dict[bytes, int]
 
 
 Record = (
@@ -250,6 +258,7 @@ Record = (
     | Prepares
     | Inherited
     | Digested
+    | Surveyed
 )
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 

@@ -37,6 +37,7 @@ from swarm.dropin.resuming.records import (
     identify,
     is_own_task,
 )
+from swarm.dropin.resuming.survey import Survey
 from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
@@ -106,8 +107,6 @@ class Runs:
         #: Equal calls have the same key, and each keeps its own result. The first to be submitted is last.
         self._calls: Final[dict[bytes, list[EarlierCall]]] = {}
         self._definitions: Final[dict[str, list[Mapping[str, bytes]]]] = collections.defaultdict(list)
-        #: The inodes of the directories that each earlier run has searched.
-        self._inodes: Final[list[dict[bytes, int]]] = []
         packages = {name: distribution.version for name, distribution in list_installed().items()} | list_versions()
         self._load(packages)
         self.is_own = may_be_own and (self.is_own if self.has_calls else is_own)
@@ -122,6 +121,7 @@ class Runs:
         self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
         ended_ns = min(self.journal.ended_ns, STARTED_NS)
         self.local_tasks: Final = LocalTasks(self.journal.records, ended_ns, self.history.contents)
+        self.survey: Final = Survey(self.journal, _DIRECTORY, self._pauses, is_resumed=is_resumed)
         self.journal.records = []
 
     @property
@@ -154,8 +154,7 @@ class Runs:
         self, run: int, shared: Sequence[str], directories: Sequence[str] = (_DIRECTORY,)
     ) -> set[bytes]:
         """Return the files in some directories that were changed after a run, and that nothing compares."""
-        inodes = {path: inode for earlier in self._inodes[: run + 1] for path, inode in earlier.items()}
-        changed = iter_changed(directories, self._pauses[run + 1 :], inodes)
+        changed = iter_changed(directories, self._pauses[run + 1 :], replaced=self.survey.replaced[run])
         named = set(map(os.fsencode, directories))
         # tee empties its file before the program starts.
         paths = {path for path in changed if path in named or identify(path, math.inf).size_bytes > 0}
@@ -167,11 +166,8 @@ class Runs:
         calls: dict[tuple[int, bytes], EarlierCall] = {}
         discarded = {record.task for record in self.journal.records if isinstance(record, Discarded)}
         for record in self.journal.records:
-            if isinstance(record, Witnessed):
-                self._inodes[-1].update(record.inodes)
             if isinstance(record, Started):
                 self.is_own = record.is_own
-                self._inodes.append({})
                 changed = (name for name, version in record.packages.items() if packages.get(name) != version)
                 # An upgrade of this project keeps the tasks' format, and so their results.
                 self.changed_packages.append(min(set(changed) - {OWN_DISTRIBUTION}, default=None))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import fnmatch
-import functools
 import itertools
 import math
 import os
@@ -12,7 +12,8 @@ import posix
 import stat
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator, MutableMapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Final
 
 from swarm.content.file_uses import NO_INPUT_KEY, SCRIPT_KEY, Use, build_key
@@ -86,16 +87,27 @@ def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> se
 def iter_changed(
     paths: Iterable[str],
     periods_ns: Collection[tuple[int, int]],
-    inodes: MutableMapping[bytes, int],
     deadline: float = math.inf,
+    *,
+    replaced: Mapping[bytes, bool] = MappingProxyType({}),
+    inodes: dict[bytes, int] | None = None,
 ) -> Iterator[bytes]:
     """Yield the files at or below some paths that were last changed in some periods, apart from code and logs.
 
-    Moving a directory changes the path of each file in it, although those keep their times. ``inodes`` has those that
-    directories had before the periods, and gets their present ones.
+    Moving a directory changes the path of each file in it, although those keep their times.
+
+    Args:
+        paths: The files and directories.
+        periods_ns: The start and the end of each period.
+        deadline: The search ends at this time.
+        replaced: Whether some directories were replaced in those periods. Others are judged by their times.
+        inodes: Gets the inode of each directory that is searched.
     """
+
+    def was_moved(directory: bytes) -> bool:
+        return replaced[directory] if directory in replaced else _seems_moved(directory, periods_ns)
+
     roots = set(map(os.fsencode, paths))
-    was_moved = functools.cache(functools.partial(_was_moved, periods_ns=periods_ns, inodes=inodes))
     moved = set(filter(was_moved, _list_parents(roots)))
     pending: collections.deque[tuple[bytes, Collection[tuple[int, int]]]] = collections.deque()
     for root in sorted(roots, reverse=True):
@@ -105,17 +117,20 @@ def iter_changed(
         pending.append((root, own_periods_ns))
     count = 0
     while pending and count < _MAX_SEARCHED:
-        directory, periods_ns = pending.popleft()
+        directory, own_periods_ns = pending.popleft()
         if was_moved(directory):
-            periods_ns = _ALWAYS
+            own_periods_ns = _ALWAYS
+        if inodes is not None:
+            with contextlib.suppress(OSError):
+                inodes[directory] = posix.stat(directory).st_ino
         entries = _list_entries(directory)[: _MAX_SEARCHED - count]
         count += len(entries)
         for path, is_directory in entries:
             if time.monotonic() > deadline:
                 return
             if is_directory and path not in roots:
-                pending.append((path, periods_ns))
-            elif _is_changed_file(path, periods_ns):
+                pending.append((path, own_periods_ns))
+            elif _is_changed_file(path, own_periods_ns):
                 yield path
 
 
@@ -128,20 +143,14 @@ def _list_parents(paths: Iterable[bytes]) -> set[bytes]:
     return parents
 
 
-def _was_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]], inodes: MutableMapping[bytes, int]) -> bool:
-    """Return whether a directory was moved to its path in some periods, and note its inode."""
+def _seems_moved(directory: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool:
+    """Return whether a directory was moved in some periods. That changes its parent and itself, but no entry."""
     try:
         status = posix.stat(directory)
         parent = posix.stat(directory + b"/..")
     except OSError:
         return False
     changed_ns = status.st_ctime_ns
-    earlier_inode = inodes.get(directory)
-    if earlier_inode != status.st_ino:
-        inodes[directory] = status.st_ino
-    if earlier_inode is not None:  # some file systems choose new inodes at each mount, so the time counts too
-        return earlier_inode != status.st_ino and any(start < changed_ns for start, _ in periods_ns)
-    # A move changes the directory and its parent, but none of its entries.
     if changed_ns == status.st_mtime_ns or parent.st_mtime_ns < changed_ns - FILE_CLOCK_NS:
         return False
     return any(start < changed_ns < end for start, end in periods_ns)

@@ -95,7 +95,7 @@ async def test_two_hundred_concurrent_callers_get_results(database: str) -> None
     assert [event.id for event in received] == list(range(1, 601))
 
 
-async def test_a_private_root_reports_no_result_that_it_could_not_sync(tmp_path: Path) -> None:
+async def test_a_private_root_acknowledges_a_result_only_after_a_sync(tmp_path: Path) -> None:
     async with opened(tmp_path / "ledger.db") as ledger:
         ledger.sync_only_results()
         await ledger.call(submission(new_task(), new_task()))

@@ -352,7 +352,8 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
         assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)
 
 
-async def test_a_later_private_root_does_not_serve_a_damaged_leaf(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_later", [False, True])
+async def test_a_private_root_finds_a_damaged_leaf(tmp_path, is_later):
     leaves = {raw_cid(leaf): leaf for leaf in (DATA[:LEAF_BYTES], DATA[LEAF_BYTES : 2 * LEAF_BYTES])}
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")
@@ -362,6 +363,11 @@ async def test_a_later_private_root_does_not_serve_a_damaged_leaf(tmp_path: Path
         for pack in tmp_path.rglob("*.pack"):
             pack.write_bytes(pack.read_bytes().replace(DATA[1000:1016], bytes(16)))
 
-        later = InputStore(api.server.ledger, api.server.store, bytes(32))
+        inputs = api.server.inputs
+        inputs._recent.clear()
+        if is_later:
+            inputs = InputStore(api.server.ledger, api.server.store, bytes(32))
+        else:
+            await inputs.read(LEAF, stored[LEAF])  # the worker rejects it
 
-        assert {cid: await later.read(cid, stored[cid]) for cid in leaves} == leaves | {LEAF: None}
+        assert {cid: await inputs.read(cid, stored[cid]) for cid in leaves} == leaves | {LEAF: None}

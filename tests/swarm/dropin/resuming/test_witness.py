@@ -222,25 +222,6 @@ def test_an_unnamed_output_that_needs_no_write_must_still_exist(record, tmp_path
     assert find_changes(load(records), 0, 1) == [True]
 
 
-@pytest.mark.parametrize(
-    "call",
-    [
-        "libc.rename(b'data', b'folder/result')",
-        "libc.link(b'data', b'folder/result')",
-        "libc.symlink(b'data', b'folder/result')",
-        "libc.close(libc.creat(b'folder/result', 0o644))",
-    ],
-)
-def test_an_output_that_compiled_code_has_made_without_a_write_must_still_exist(record, tmp_path, call):
-    records = [Started(0, {}), *record(call, before="import ctypes; libc = ctypes.CDLL(None)")]
-    assert load(records).is_complete(("job", 0))
-    assert find_changes(load(records), 0, 1) == [False]
-
-    (tmp_path / "folder/result").unlink()
-
-    assert find_changes(load(records), 0, 1) == [True]
-
-
 MAP = """
 import ctypes, mmap
 def save():
@@ -252,15 +233,10 @@ def save():
 """
 
 
-#: The file's page is in memory, so mapping it causes no major fault.
-EXISTING = "with open('folder/result', 'w') as file: print('old', file=file, flush=True); os.fsync(file.fileno())\n"
-
-
-@pytest.mark.parametrize("before", ["", EXISTING], ids=["new", "existing"])
-def test_a_small_output_that_compiled_code_has_only_mapped_must_still_exist(record, tmp_path, before):
+def test_a_small_output_that_compiled_code_has_only_mapped_must_still_exist(record, tmp_path):
     if subprocess.check_output(["stat", "-f", "-c", "%T", tmp_path], text=True).strip() == "tmpfs":
         pytest.skip("the kernel counts only the pages of a disk")
-    records = [Started(0, {}), *record("save()", before=MAP + before)]
+    records = [Started(0, {}), *record("save()", before=MAP)]
     assert load(records).is_complete(("job", 0))
     assert find_changes(load(records), 0, 1) == [False]
 
