@@ -105,7 +105,8 @@ class Allowance:
 
     def __init__(self, journal: str) -> None:
         self._journal: Final = journal
-        self._checked_bytes = 0
+        # The program checks what is there. Otherwise, each new process would measure all journals and private roots.
+        self._checked_bytes = measure_tree(journal)
 
     def has_room(self, size_bytes: int) -> bool:
         """Return whether the journal may grow by some bytes."""
