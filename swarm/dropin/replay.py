@@ -17,7 +17,7 @@ from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.recorder import UNCHECKED_CHUNK, Recorder, announce_changes, count_reused, explain
-from swarm.dropin.resuming.records import TaskKey, is_own_task
+from swarm.dropin.resuming.records import Reused, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import Attempt
 from swarm.dropin.scheduler import Scheduler
 
@@ -233,6 +233,8 @@ class Replay:
                 NOTICES.add(_OLDER_NOTICE)
             local_tasks.print_output(attempt.task, attempt.offset)
         outcome = read()
+        if local_tasks.has_databases(attempt.task):
+            self._recorder.runs.journal.add(Reused(attempt.task, attempt.offset))
         count_reused()
         return outcome
 

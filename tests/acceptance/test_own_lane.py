@@ -367,6 +367,26 @@ def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_
         resume_without_advice(user, source)
 
 
+def test_calls_that_share_a_database_can_be_resumed_several_times(user):
+    source = """
+        import contextlib, multiprocessing, sqlite3
+        def run(statement, *values):
+            with contextlib.closing(sqlite3.connect("rows.db")) as database, database:
+                return database.execute(statement, values).fetchall()
+        def save(key, value):
+            run("insert into rows values (?, ?)", key, value)
+        run("create table if not exists rows (key, value)")
+        multiprocessing.Pool(1).starmap(save, {}.items(), 1)
+        print(*(key + str(value) for key, value in run("select * from rows")))
+        """
+    steps = [{"a": 1}, {"a": 1, "b": 1}, {"a": 1, "b": 1, "c": 1}, {"a": 1, "b": 1, "c": 2}, {"a": 1, "b": 1, "c": 1}]
+    runs = [user.run(source.format(values), "--resume") for values in steps]
+    assert runs[3].stdout == "a1 b1 c1 c2\n"
+    # The call that has replaced it may have undone its effect.
+    assert runs[4].stdout == "a1 b1 c1 c2 c1\n"
+    assert "rows.db may get some lines twice" in runs[4].stderr
+
+
 def test_resuming_compares_the_globals_that_the_forks_had(user):
     source = """
         import multiprocessing

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import itertools
 import math
 import os
 import sys
@@ -28,6 +29,7 @@ from swarm.dropin.resuming.records import (
     Observation,
     Opened,
     Record,
+    Reused,
     Started,
     TaskKey,
     Witnessed,
@@ -104,7 +106,10 @@ class LocalTasks:
         self._tasks: Final[dict[TaskKey, tuple[Witnessed, int, int]]] = {}
         #: The number of each job's observations that are known to hold.
         self._checked: Final[collections.Counter[str]] = collections.Counter()
-        self._verdicts: Final[dict[TaskKey, bytes | None]] = {}
+        #: The last run that has reused each call with a database. Its calls have built on what that call committed.
+        self._reused_in: Final[dict[tuple[TaskKey, int], int]] = {}
+        #: By the task, and by the last run that may have changed its databases.
+        self._verdicts: Final[dict[tuple[TaskKey, int], bytes | None]] = {}
         #: The last run that has a task whose inputs have changed.
         self._outdated_run = 0
         self._checked_at = 0.0
@@ -117,6 +122,8 @@ class LocalTasks:
                 self._add_opened(record, run)
             elif isinstance(record, Witnessed):
                 self._add_finished(record, run)
+            elif isinstance(record, Reused):
+                self._reused_in[record.task, record.index] = run
             elif isinstance(record, Changed):
                 self._add_returned(record.events)
         self._unverified: Final[set[TaskKey]] = set()
@@ -148,9 +155,12 @@ class LocalTasks:
         if path and (0 < identify(path, math.inf).changed_ns < started_ns or _has_tail(path, self.outputs[path].start)):
             paths.append(path)
         if task in self._tasks:
-            record, run, _ = self._tasks[task]
-            paths += (path for path in record.databases if self._is_intact(path, run))
+            databases = self._tasks[task][0].databases
+            paths += (path for path in databases if self._is_intact(path, self.outputs[path].run))
         return paths
+
+    def has_databases(self, task: TaskKey) -> bool:
+        return task in self._tasks and bool(self._tasks[task][0].databases)
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
@@ -182,16 +192,21 @@ class LocalTasks:
         if task not in self._tasks:
             return None
         started_at = time.monotonic()
-        if task not in self._verdicts:
-            self._verdicts[task] = self._compare(task, is_ignored) or self._find_lost(task, is_ignored)
         record, run, _ = self._tasks[task]
-        changed = (one.name for one in record.own.get(index, ()) if not (self._holds(one, run) or is_ignored(one.name)))
-        if name := next(changed, None):
+        key = (task, self._reused_in.get((task, index), run))
+
+        def find_run(path: bytes) -> int:
+            return key[1] if key[1] > run and os.path.realpath(path) in record.databases else run
+
+        if key not in self._verdicts:
+            self._verdicts[key] = self._compare(task, find_run, is_ignored) or self._find_lost(task, is_ignored)
+        changed = (one.name for one in record.own.get(index, ()) if not self._holds(one, find_run(one.name)))
+        if name := next(itertools.filterfalse(is_ignored, changed), None):
             self._outdated_run = max(self._outdated_run, run)
             for path in record.written:
                 self.outputs[path].outdated_run = max(self.outputs[path].outdated_run, run)
         self._checking_s += time.monotonic() - started_at
-        return name or self._verdicts[task]
+        return name or self._verdicts[key]
 
     def print_output(self, task: TaskKey, index: int) -> None:
         for name, data in (self._tasks[task][0].output or {}).get(index, ()):
@@ -240,15 +255,19 @@ class LocalTasks:
                 output.writers.discard(writer)
                 output.update(event.identity)
 
-    def _compare(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
-        record, run, count = self._tasks[task]
+    def _compare(
+        self, task: TaskKey, find_run: Callable[[bytes], int], is_ignored: Callable[[bytes], bool]
+    ) -> bytes | None:
+        """Return a task's changed input or output. ``find_run`` returns the last run that may have written a path."""
+        record, _, count = self._tasks[task]
         job = task[0]
         while self._checked[job] < count:
             observation = self._read[job][self._checked[job]]
-            if not self._holds(observation, run) and not is_ignored(observation.name):
+            if not self._holds(observation, find_run(observation.name)) and not is_ignored(observation.name):
                 return observation.name
             self._checked[job] += 1
-        return next((path for path in record.written if not self._has_effect(record, path, run, is_ignored)), None)
+        lost = (path for path in record.written if not self._has_effect(record, path, find_run(path), is_ignored))
+        return next(lost, None)
 
     def _find_lost(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
         """Return a file that a task may have written without naming it, and that has not only grown since."""
@@ -288,7 +307,10 @@ class LocalTasks:
         """Return whether a file still has what a task has written to it."""
         if path in record.tails:
             return _has_tail(path, record.tails[path])
-        return self._is_intact(path, run) or self._has_grown(path, run) or is_ignored(path)
+        if self._is_intact(path, run) or self._has_grown(path, run) or is_ignored(path):
+            return True
+        # A later run's connection counts as a write, even if it only reads.
+        return identify(path, math.inf).has_stamp(record.written[path])
 
     def _has_grown(self, path: bytes, run: int) -> bool:
         """Return whether this run has only appended to an output."""

@@ -234,6 +234,13 @@ class Discarded(_Record, frozen=True):
     task: TaskKey
 
 
+class Reused(_Record, frozen=True):
+    """A call of a local task that has changed a database. This run has reused it, and may change that further."""
+
+    task: TaskKey
+    index: int
+
+
 class Surveyed(_Record, frozen=True):
     """What the program's search of its working directory has found since its previous one. See ``survey``."""
 
@@ -258,6 +265,7 @@ Record = (
     | Prepares
     | Inherited
     | Digested
+    | Reused
     | Surveyed
 )
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
