@@ -19,7 +19,7 @@ MAX_INPUT_BYTES: Final = trees.MAX_INPUT_BYTES
 
 #: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.
 PERMIT_TTL_S: Final = 120
-#: The number of blocks of one input that a worker requests from the root at once.
+#: The number of blocks of one input that a worker with a peer requests from the root at once.
 MAX_ROOT_REQUESTS: Final = 2
 #: A domain separation prefix, because the swarm's key signs other messages too.
 _PERMIT_CONTEXT: Final = "task-swarm input permit\0"
@@ -62,7 +62,7 @@ class Availability(Response, frozen=True):
         bitmap = bytearray((len(leaves) + 7) // 8)
         for index, cid in enumerate(leaves):
             bitmap[index // 8] |= (cid not in missing) << index % 8
-        return cls(bytes(bitmap), tuple(requested))
+        return cls(bytes(bitmap), tuple(requested)[:MAX_ROOT_REQUESTS])  # its peer may have only just started
 
     def select_present(self, leaves: Iterable[Cid]) -> set[Cid]:
         """Return those of the input's leaves that the worker has."""

@@ -38,6 +38,9 @@ log = structlog.get_logger()
 
 #: A smaller input comes from the root alone, because asking every peer would cost more.
 MIN_SHARED_LEAVES: Final = 3
+#: A worker without a peer or a bandwidth limit makes this many further requests to the root at once. With only two
+#: leaves on their way, a round trip of 50 ms limits it to 40 MB/s, and so does a delayed ACK over SSH.
+EXTRA_ROOT_REQUESTS: Final = 4
 #: The time that peers have before the first request to the root.
 HEAD_START_S: Final = 0.05
 #: Peers may be this many times slower than the root, whose uplink all workers share.
@@ -124,6 +127,8 @@ class Download:
                     self._add_peers(nursery)
                 for _ in range(MAX_ROOT_REQUESTS):
                     nursery.start_soon(self._supervise, self._use_root)
+                for _ in range(EXTRA_ROOT_REQUESTS if self._traffic is None else 0):
+                    nursery.start_soon(self._supervise, self._use_root_alone)
                 while is_shared:
                     await trio.sleep(POLL_S)
                     self._add_peers(nursery)
@@ -164,6 +169,10 @@ class Download:
                 remaining_s = self._peers_deadline - trio.current_time()
                 with trio.move_on_after(remaining_s if remaining_s > 0 else POLL_S):
                     await self._changed.wait()
+
+    async def _use_root_alone(self) -> None:
+        while self._get_peers() is None and (wanted := self._list_for_root()):
+            await self._fetch_from_root(*_choose(wanted, 1))
 
     async def _fetch_from_root(self, cid: Cid) -> None:
         started_at = trio.current_time()

@@ -18,6 +18,7 @@ from swarm.storage.blocks import BlockStore
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.traffic import MonthlyCap, Traffic
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.worker.inputs.harness import Worker, generate
 
 DATA = generate(3)
@@ -36,6 +37,23 @@ async def test_input_is_downloaded_once_for_concurrent_calls_and_restarts(tmp_pa
     restarted = Worker(tmp_path)
     assert await restarted.use(data) == path
     assert (restarted.sent, restarted.cache.total_bytes) == ([], len(data))
+
+
+async def test_a_worker_without_a_peer_requests_six_leaves_at_once(tmp_path):
+    worker = Worker(tmp_path)
+    requests = []
+    enough = trio.Event()
+
+    async def wait_for_others():
+        requests.append(None)
+        if len(requests) == 6:
+            enough.set()
+        await enough.wait()
+
+    worker.before_leaf = wait_for_others
+    with trio.fail_after(TEST_TIMEOUT_S):
+        await worker.use(generate(10))
+    assert len(worker.sent) == len(set(worker.sent)) == 10
 
 
 async def test_interrupted_download_is_resumed(tmp_path: Path) -> None:
