@@ -500,14 +500,17 @@ def list_shared_mappings() -> frozenset[str]:
     """Return the paths of the files that this process can change through its memory. Only Linux tells."""
     try:
         pages = _read_fields("/proc/self/statm")
-        return _read_shared_mappings(int(pages[0]) - int(pages[5]))
+        return _read_shared_mappings(os.getpid(), int(pages[0]) - int(pages[5]))
     except OSError:
         return frozenset()
 
 
 @functools.lru_cache(maxsize=1)
-def _read_shared_mappings(_pages: int) -> frozenset[str]:
-    """Read the table, which takes about a millisecond. The size of all but the private data is the cache's key."""
+def _read_shared_mappings(_pid: int, _pages: int) -> frozenset[str]:
+    """Read the table, which takes about a millisecond. The size of all but the private data is the cache's key.
+
+    A fork must not use its parent's table, because that may have exchanged a mapping for another of the same size.
+    """
     table = Path("/proc/self/maps").read_bytes()
     return frozenset(map(os.fsdecode, _SHARED_MAPPING.findall(table)))
 
