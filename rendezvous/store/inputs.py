@@ -8,9 +8,8 @@ Blocks are recorded in the ledger before they are stored. A garbage collection t
 block for being recent.
 
 The jobs of a private root end with its process, so it keeps inputs only to save their next upload. An input that
-arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. The
-leaves of a larger one are stored unencrypted, like results: that store is a private directory, which no peer serves.
-Leaves of both kinds are verified only by the workers, because the program has just hashed them on this machine.
+arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. Its
+leaves are verified only by the workers, because the program has just hashed them on this machine.
 """
 
 from __future__ import annotations
@@ -59,8 +58,6 @@ class InputStore:
         self._store = store
         self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
         self._recent = RecentBlocks()
-        #: The unencrypted leaves that have been stored, but not read. A later read may be a retry, so it is verified.
-        self._unread: set[Cid] = set()
         self.transient: TransientBlocks | None = None
 
     async def add(
@@ -69,7 +66,7 @@ class InputStore:
         """Verify and store blocks of an input. Without its CID, each block is an input of its own.
 
         Raises:
-            ContentMismatch: A block does not match its CID. A private root does not check leaves.
+            ContentMismatch: A block does not match its CID. Transient leaves are not checked.
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
@@ -81,7 +78,6 @@ class InputStore:
         if refusal is None:
             if sealed:
                 await self._store.put_verified(sealed)
-                self._unread.update(cid for cid, name in names.items() if name == cid)
             for cid, data in blocks:
                 self._recent.add(names[cid], data)
         return refusal
@@ -125,10 +121,6 @@ class InputStore:
             return recent
         if self.transient is not None and block.stored in self.transient:
             return await asyncio.to_thread(self.transient.read, block.stored)
-        if block.stored == cid:
-            is_first = cid in self._unread
-            self._unread.discard(cid)
-            return (is_first and await self._store.get_unverified(cid)) or await self._store.get(cid)
         if (data := self._unseal(cid, block, await self._store.get_unverified(block.stored))) is not None:
             return data  # decryption has authenticated it
         return self._unseal(cid, block, await self._store.get(block.stored))
@@ -147,8 +139,8 @@ class InputStore:
         return found
 
     def _unseal(self, cid: Cid, block: StoredBlock, sealed: bytes | None) -> bytes | None:
-        if sealed is None or block.stored == cid:
-            return sealed
+        if sealed is None:
+            return None
         try:
             return ChaCha20Poly1305(self._derive_key(block.owner, cid)).decrypt(_NONCE, sealed, None)
         except InvalidTag:  # the ledger was copied to a root with another key
@@ -157,7 +149,7 @@ class InputStore:
     def _prepare(
         self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
     ) -> tuple[dict[Cid, Cid], list[CompressedBlock], frozenset[Cid]]:
-        """Return each block's stored name, the blocks for the store, and the CIDs that the blocks link to."""
+        """Return each block's stored name, the encrypted blocks for the store, and the CIDs that the blocks link to."""
         children = _list_children(blocks)
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
@@ -166,11 +158,8 @@ class InputStore:
             with contextlib.suppress(OSError):  # the store can free space, and explains a full disk
                 self.transient.add({names[cid]: data for cid, data in blocks})
                 return names, [], children
-        stored = {}
-        for cid, data in blocks:
-            is_plain = self.transient is not None and is_raw(cid)
-            stored[cid] = CompressedBlock(cid, len(data), wrap(data)) if is_plain else self._seal(owner, cid, data)
-        return {cid: block.cid for cid, block in stored.items()}, list(stored.values()), children
+        sealed = {cid: self._seal(owner, cid, data) for cid, data in blocks}
+        return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
 
     def _seal(self, owner: str, cid: Cid, data: bytes) -> CompressedBlock:
         verify_block(cid, data)

@@ -40,7 +40,7 @@ _ADD: Final = Sql("""
 
 
 class InputBlock(Value, frozen=True):
-    """The CID of a block's stored form, and the block's size."""
+    """The CID of a block's encrypted form, and the block's size."""
 
     stored: Cid
     size_bytes: int
@@ -58,7 +58,7 @@ class AddInputBlocks(Operation[Refusal | None], frozen=True, kw_only=True):
 
 
 class StoredBlock(Value, frozen=True):
-    """The owner of an input's block, and the CID of its stored form."""
+    """The owner of an input's block, and the CID of its encrypted form."""
 
     owner: str
     stored: Cid
@@ -197,7 +197,7 @@ class InputReader(Reader):
         return _HeldTask(held.job, held.job_id, held.owner, _read_call(held.body))
 
     def iter_stored_inputs(self) -> Iterator[Cid]:
-        """Yield the CIDs of the stored blocks of all jobs that have not been deleted. Some may be repeated."""
+        """Yield the CIDs of the encrypted blocks of all jobs that have not been deleted. Some may be repeated."""
         sql = """
             SELECT stored FROM input_blocks WHERE stored > :after AND job NOT IN (SELECT n FROM deleted_jobs)
             ORDER BY stored LIMIT :limit

@@ -18,7 +18,6 @@ import trio
 
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
-from rendezvous.store.inputs import InputStore
 from rendezvous.store.transient import open_transient
 from swarm.client import Client
 from swarm.content.call_values import InputFile
@@ -338,7 +337,7 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
             await check_readable(DATA[:4_000_000], 0)
             assert await api.server.store.get_many(list_stored(api)) == {}
             assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
-            damaged = b"".join(encode_car([(REF.cid, b"another node")]))
+            damaged = b"".join(encode_car([(LEAF, b"other data")]))
             assert (
                 await carol.post(f"/v1/jobs/{await open_job(carol)}/inputs/{REF.cid}", damaged)
             ).code == "bad_request"
@@ -350,24 +349,3 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
         with open_transient(tmp_path) as api.server.inputs.transient:
             assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
         assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)
-
-
-@pytest.mark.parametrize("is_later", [False, True])
-async def test_a_private_root_finds_a_damaged_leaf(tmp_path, is_later):
-    leaves = {raw_cid(leaf): leaf for leaf in (DATA[:LEAF_BYTES], DATA[LEAF_BYTES : 2 * LEAF_BYTES])}
-    async with running_api(tmp_path) as api:
-        carol = await api.requester("carol")
-        with open_transient(tmp_path) as api.server.inputs.transient:
-            await upload(carol, await open_job(carol), DATA)
-        stored = await api.server.ledger.read(lambda reader: reader.find_uploaded_blocks("carol", leaves, lost=()))
-        for pack in tmp_path.rglob("*.pack"):
-            pack.write_bytes(pack.read_bytes().replace(DATA[1000:1016], bytes(16)))
-
-        inputs = api.server.inputs
-        inputs._recent.clear()
-        if is_later:
-            inputs = InputStore(api.server.ledger, api.server.store, bytes(32))
-        else:
-            await inputs.read(LEAF, stored[LEAF])  # the worker rejects it
-
-        assert {cid: await inputs.read(cid, stored[cid]) for cid in leaves} == leaves | {LEAF: None}
