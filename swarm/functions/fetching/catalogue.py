@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import socket
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import BinaryIO, Final
 
 import msgspec
 
 from swarm.content.layout import SOCKET_FILE
 from swarm.content.offered_files import MISSING, Answer, Download, Need, Node, Query, hash_name
-from swarm.functions.fetching.predictions import predict_paths
+from swarm.functions.fetching.predictions import MAX_PREDICTED, predict_paths
 
 __all__: list[str] = []
 
 #: The number of one task's paths that the next task examines in advance.
 _MAX_REPEATED: Final = 200
+#: While a call runs, the files of this many later calls are downloaded.
+_CALLS_AHEAD: Final = 3
+#: A wrong prediction of a larger file would waste too much.
+_MAX_AHEAD_BYTES: Final = 64_000_000
 
 Ask = Callable[[Query | Download], tuple[Answer, list[int]]]
 
@@ -56,6 +62,9 @@ class Catalogue:
         self._used_before: set[str] = set()
         #: The files whose data is in memory.
         self._loaded: Final[set[str]] = set()
+        #: The answers about the files that are downloaded for this task's later calls.
+        self._ahead: Final[dict[str, Future[Answer]]] = {}
+        self._threads: Final = ThreadPoolExecutor(_CALLS_AHEAD)
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         """Accept only answers that are newer than the submission of some calls, given their pickled arguments."""
@@ -65,6 +74,8 @@ class Catalogue:
         self._used = set()
         while self._loaded:
             self._unload(self._loaded.pop())
+        while self._ahead:
+            self._ahead.popitem()[1].cancel()
 
     def find(self, path: str, need: Need = Need.STATUS) -> Node:
         if len(self._used) < _MAX_REPEATED:
@@ -76,24 +87,20 @@ class Catalogue:
 
     def load(self, path: str, need: Need) -> None:
         """Ask about a path and its parents, unless the answer is known. Other paths share that round trip."""
+        if need is Need.CONTENT and path in self._ahead:
+            with contextlib.suppress(OSError):  # it is asked for again, because the file may have changed meanwhile
+                self._accept(self._ahead.pop(path).result())
         if self._get(path, need) is not None:
             return
         predicted = dict.fromkeys(self._used_before, Need.STATUS)
         self._used_before = set()
-        if arguments := self._arguments[self._get_call() :]:
-            predicted.update(dict.fromkeys(predict_paths(path, arguments[0], arguments[1:]), need))
+        predicted.update(dict.fromkeys(self._predict(path, MAX_PREDICTED), need))
         for parent in (path, *predicted):
             while parent := parent.rpartition("/")[0]:
                 predicted.setdefault(parent, Need.STATUS)
         unknown = {os.fsencode(one): wanted for one, wanted in predicted.items() if self._get(one, wanted) is None}
         answer, _ = self._request(Query({os.fsencode(path): need}, unknown))
-        for raw_path, node in answer.nodes.items():
-            for name, member in (node.members or {}).items():
-                self._nodes[os.fsdecode(raw_path + b"/" + name)] = member, answer.time_ns
-        for raw_path, node in answer.nodes.items():
-            self._nodes[os.fsdecode(raw_path)] = node, answer.time_ns
-            if node.data is not None:
-                self._loaded.add(os.fsdecode(raw_path))
+        self._accept(answer)
 
     def open(self, path: str, node: Node, *, may_link: bool) -> BinaryIO | None:
         """Return the content that ``find`` has described, or None if the worker has linked it. See ``Download``."""
@@ -101,7 +108,39 @@ class Catalogue:
         if node.data is not None:
             return io.BytesIO(node.data)
         _, descriptors = self._request(Download(node, may_link))
+        self._start_ahead(path)
         return open(descriptors[0], "rb") if descriptors else None
+
+    def _predict(self, path: str, calls: int) -> list[str]:
+        """Return the paths that some later calls will probably use in place of the running call's."""
+        arguments = self._arguments[self._get_call() :]
+        return list(predict_paths(path, arguments[0], arguments[1 : 1 + calls])) if arguments else []
+
+    def _start_ahead(self, path: str) -> None:
+        """Begin to download the next calls' files, if they exist. Otherwise, each call would wait for its own."""
+        for later in self._predict(path, _CALLS_AHEAD):
+            node = self._get(later, Need.STATUS) or MISSING
+            if later not in self._ahead and not node.satisfies(Need.CONTENT) and node.size_bytes <= _MAX_AHEAD_BYTES:
+                with contextlib.suppress(RuntimeError):  # the host allows no further thread
+                    self._ahead[later] = self._threads.submit(self._download, os.fsencode(later))
+
+    def _download(self, path: bytes) -> Answer:
+        """Put a file into the worker's cache, and return its description. Other threads run this."""
+        answer, _ = self._request(Query({path: Need.CONTENT}))
+        node = answer.nodes.get(path, MISSING)
+        if node.content is not None and node.data is None:
+            _, (descriptor,) = self._request(Download(node))
+            os.close(descriptor)
+        return answer
+
+    def _accept(self, answer: Answer) -> None:
+        for raw_path, node in answer.nodes.items():
+            for name, member in (node.members or {}).items():
+                self._nodes[os.fsdecode(raw_path + b"/" + name)] = member, answer.time_ns
+        for raw_path, node in answer.nodes.items():
+            self._nodes[os.fsdecode(raw_path)] = node, answer.time_ns
+            if node.data is not None:
+                self._loaded.add(os.fsdecode(raw_path))
 
     def _unload(self, path: str) -> None:
         node, time_ns = self._nodes[path]

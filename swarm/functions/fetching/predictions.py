@@ -23,7 +23,7 @@ def predict_paths(path: str, arguments: bytes, later: Sequence[bytes]) -> Iterat
     If ``f(7)`` uses ``data/007.csv``, then ``f(12)`` will probably use ``data/012.csv``.
     """
     texts = _list_texts(arguments)
-    for other in later[:MAX_PREDICTED]:
+    for other in later:
         predicted = path
         for old, new in zip(texts, _list_texts(other), strict=False):
             if old != new:

@@ -1,5 +1,6 @@
 """What a hub answers to a mock host, and the mirror that a real one builds from those answers."""
 
+import concurrent.futures
 import os
 import pickle
 import random
@@ -76,8 +77,10 @@ class Host:
         self.before_request = lambda: None
         self.open_files = []
         self.server = open_server()
+        self.call = 0
+        self.catalogue = Catalogue(self.ask, lambda: self.call)
         self.mirror = mirror.Mirror(
-            Catalogue(self.ask, lambda: 0), self.prefix, lambda path: f"{self.prefix}/" in path, lambda: self.open_files
+            self.catalogue, self.prefix, lambda path: f"{self.prefix}/" in path, lambda: self.open_files
         )
 
     def ask(self, request):
@@ -180,6 +183,39 @@ def test_one_request_brings_the_small_files_of_a_whole_task(home):
 
     assert values == list(range(7, 50))
     assert len(host.requests) == 1
+
+
+def read_first_of(home, count):
+    """Return a host whose task reads a large file in each call, once it has downloaded ahead of the first."""
+    files = {f"{number}.bin": str(number) * 100_000 for number in range(count)}
+    write_files(home / "work", files | {"2.bin": "\0" * 100_000 + KEY})
+    host = Host(home)
+    host.begin_task(*range(count))
+    assert host.read("0.bin") == b"0" * 100_000
+    concurrent.futures.wait(host.catalogue._ahead.values())
+    return host
+
+
+def test_the_next_calls_large_files_are_downloaded_while_a_call_runs(home):
+    host = read_first_of(home, 6)
+    downloaded = {request.node.inode for request in host.requests if not isinstance(request, Query)}
+    host.requests.clear()
+    host.call = 1
+
+    assert downloaded == {os.stat(f"{number}.bin").st_ino for number in (0, 1, 3)}
+    assert host.read("1.bin") == b"1" * 100_000
+    assert not any(os.fsencode(home / "work/1.bin") in getattr(request, "needed", ()) for request in host.requests)
+    with pytest.raises(mirror.Withheld):
+        host.read("2.bin")
+
+
+def test_a_later_task_does_not_get_the_version_that_was_downloaded_ahead(home):
+    host = read_first_of(home, 4)
+    Path("1.bin").write_bytes(b"x" * 100_000)
+
+    host.begin_task(1)
+
+    assert host.read("1.bin") == b"x" * 100_000
 
 
 @pytest.mark.parametrize(
