@@ -15,13 +15,16 @@ from typing import Final
 from swarm.content.environment import EnvironmentReport
 from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import remove_volatile
+from swarm.dropin.files.listing import Listing, Stamp
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
+from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
+from swarm.dropin.resuming.survey import INTERVAL_S
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 
@@ -45,6 +48,7 @@ _program: Final = SimpleNamespace(
     is_explained=False,
     local_runs=set(),
     announced_count=None,
+    lists_at=0.0,
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
@@ -226,6 +230,12 @@ class Recorder:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
 
+    def note_own_result(self) -> None:
+        self.note_result()
+        self.runs.survey.note_result()
+        if time.monotonic() > _program.lists_at:
+            _list_shared_outputs(self.runs)
+
     def find_replaced_input(self, attempt: Attempt, reads: tuple[int, ...]) -> str | None:
         """Return a file that a result depends on, and that the program replaced before it had seen that result."""
         reads = () if attempt.task in self.runs.delivered else reads
@@ -237,7 +247,7 @@ class Recorder:
         """Warn if a call that runs again has already appended to a file on this machine."""
         for attempt in attempts:
             for path in self.runs.local_tasks.list_kept_appends(attempt.task, STARTED_NS):
-                NOTICES.add(f"{show_path(path)} may get some lines twice, because calls that appended to it run again.")
+                NOTICES.add(f"{show_path(path)} may get duplicates, because calls that added to it run again.")
 
     def _find_change(self, attempt: Attempt) -> str | None:
         local_tasks = self.runs.local_tasks
@@ -251,6 +261,7 @@ class Recorder:
                 local_tasks.has_task(attempt.task),
                 lambda path, existed: local_tasks.covers(attempt.task, path, attempt.run + 1, has_existed=existed),
                 is_script_or_log,
+                local_tasks.has_author,
             )
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
         elif name is None and is_own_task(attempt.task):
@@ -267,12 +278,26 @@ def _find_offered_change(runs: Runs, run: int) -> bytes | None:
     return min(runs.list_unrecorded_changes(run, (), offer.paths), default=None)
 
 
+def _list_shared_outputs(runs: Runs) -> None:
+    """Record the changes to the paths of ``--files``. Compiled code can make them without any sign in its process."""
+    started_at = time.monotonic()
+    changed: dict[str, Stamp] = {}
+    with LOCK:
+        for tracker in _program.trackers.values():
+            stamps = Listing(tracker.layout, tracker.layout.writable, tracker.stamps).stamps
+            changed.update(stamps.items() - tracker.stamps.items())
+        runs.history.note_versions(changed)
+    _program.lists_at = started_at + max(INTERVAL_S, (time.monotonic() - started_at) / MAX_TIME_SHARE)
+
+
 def _finish() -> None:
     runs: Runs | None = _program.runs
     if runs is None:
         return
     error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
     runs.survey.finish()
+    if _program.lists_at:
+        _list_shared_outputs(runs)
     with LOCK:
         runs.history.close()
     is_interrupted = runs.is_interrupted or isinstance(error, KeyboardInterrupt)

@@ -28,8 +28,8 @@ __all__: list[str] = []
 
 _POLL_S: Final = 0.5
 _LOCAL_NOTICE: Final = (
-    "Reusing local results. Files that only C libraries or other programs open are "
-    "not checked for changes, unless --read or --files names them."
+    "Reusing local results. Files that only C libraries or other programs use are "
+    "not checked, apart from inputs in --read and outputs in --files."
 )
 _OLDER_NOTICE: Final = (
     "Reusing local results of an older version of task-swarm, which did not record all output. "

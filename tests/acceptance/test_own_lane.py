@@ -347,6 +347,34 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
     assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
 
 
+@pytest.mark.parametrize("ending", ["", "time.sleep(1.1), pool.apply(abs, [1]), os._exit(0)"], ids=["ended", "killed"])
+@pytest.mark.parametrize(
+    "effect",
+    [
+        'libc.close(libc.creat(b"out/empty", 0o644))',
+        'mmap.mmap(libc.open(b"out/table", os.O_RDWR), 0).write(b"new")',
+    ],
+    ids=["created", "mapped"],
+)
+def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(user, effect, ending):
+    source = f"""
+        import ctypes, mmap, multiprocessing, os, pathlib, shutil, time
+        def make():
+            libc = ctypes.CDLL(None)
+            {effect}
+        shutil.rmtree("out", ignore_errors=True)
+        os.mkdir("out")
+        pathlib.Path("out/table").write_text("old")
+        with multiprocessing.Pool(1) as pool:
+            pool.apply(make)
+            print(sorted(os.listdir("out")), pathlib.Path("out/table").read_text(), flush=True)
+            {ending}
+        """
+    first, second = (user.run(source, "--files", "out", "--resume") for _ in range(2))
+    assert first.stdout == second.stdout, second.stderr
+    assert first.stdout in ("['empty', 'table'] old\n", "['table'] new\n")
+
+
 def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_empty(user):
     source = """
         import multiprocessing, os, pathlib, shutil
@@ -384,7 +412,7 @@ def test_calls_that_share_a_database_can_be_resumed_several_times(user):
     assert runs[3].stdout == "a1 b1 c1 c2\n"
     # The call that has replaced it may have undone its effect.
     assert runs[4].stdout == "a1 b1 c1 c2 c1\n"
-    assert "rows.db may get some lines twice" in runs[4].stderr
+    assert "rows.db may get duplicates" in runs[4].stderr
 
 
 def test_resuming_compares_the_globals_that_the_forks_had(user):

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.xdist_group("placement")  # so that the swarm is starte
 HERE = socket.gethostname()
 SEEDS = range(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
 #: A kill can fall between a call's append and its record. The resumed run then repeats the append, and says so.
-REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get some lines twice")
+REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get duplicates")
 MAX_INTERRUPTED_CALLS = 8
 START = "import concurrent.futures, multiprocessing, os, pathlib, select, socket, sys, time\n"
 #: The head of a loop that runs until the test closes the program's input.

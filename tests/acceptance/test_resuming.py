@@ -358,7 +358,7 @@ for name in filter(os.path.exists, ["new.txt", "old.txt"]):
         write_files(caller.home / "appends", files)
         done = caller.run("env", "-C", "appends", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
     assert (caller.home / "appends/appended.log").read_text() == "abc"
-    assert "appended.log may get some lines twice" in done.stderr
+    assert "appended.log may get duplicates" in done.stderr
 
 
 REPLACES_ITS_INPUT = """

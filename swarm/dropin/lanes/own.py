@@ -185,8 +185,7 @@ class OwnLane(ProcessLane):
             return
         values, took_s, has_appended, written = reply
         self.has_appended |= has_appended
-        self._recorder.note_result()
-        self._recorder.runs.survey.note_result()
+        self._recorder.note_own_result()
         if shared := group.calls[0].shared:
             values = self._finish_shared(group, key, shared, values)
         entries = values[: group.count] if group.calls[0].is_prepared else [values]

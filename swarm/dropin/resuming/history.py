@@ -68,11 +68,13 @@ class Exemptions(NamedTuple):
         is_local: The task ran on the program's own files, so the following may give other answers.
         is_local_output: See ``LocalTasks.covers``. It also gets whether the file existed at the call's position.
         is_ignored: No call depends on the file.
+        has_local_author: Some local call is known to have written it.
     """
 
     is_local: bool
     is_local_output: Callable[[bytes, bool], bool]
     is_ignored: Callable[[bytes], bool]
+    has_local_author: Callable[[bytes], bool] = lambda _: False
 
 
 class _Changes:
@@ -175,6 +177,8 @@ class History:
         #: The paths that the program has opened for writing, and those of them that have not been examined since.
         self._own: Final[set[bytes]] = set()
         self.opened: Final[set[bytes]] = set()
+        #: What ``note_versions`` got last.
+        self._noted: dict[bytes, Identity] = {}
         self._comparisons: Final[dict[tuple[int, bool], _Comparison]] = {}
         #: A call has stayed valid although some files have changed, so its neighbours may have had other effects.
         self._has_diverged = False
@@ -204,6 +208,22 @@ class History:
             self._recheck(path)
         self.opened.clear()
         self._save(events)
+
+    def note_versions(self, stamps: Mapping[str, Stamp]) -> None:
+        """Record the files that have changed since the last submission, unless the program or a worker writes them.
+
+        This is only for later runs. Local calls may still be writing the files, so they are not digested.
+        """
+        versions = {os.fsencode(name): _identify_stamp(stamp) for name, stamp in stamps.items()}
+        gone = {path: ABSENT for path in self._noted.keys() - versions.keys() if not os.path.lexists(path)}
+        events = []
+        for path, identity in (versions | gone).items() - self._noted.items():
+            known = self._by_path.get(path)
+            if path not in self._own and not (known and is_call(known[-1].author)):
+                events.append(self._create(path, OUTSIDE, identity))
+        self._noted = versions
+        if events:
+            self._journal.add(Changed(events))
 
     def close(self) -> None:
         """Record the last versions of the program's own files."""
@@ -342,6 +362,9 @@ class History:
         events = self._by_path.get(path, [])
         differs = not self._is_unchanged(path, events, comparison.position)
         certain, doubtful = self._list_affected(path, events, comparison.position)
+        if exemptions.is_local and self._has_unknown_author(events, comparison.position):
+            # Compiled code may have written it, so its absence or its old content does not mean that nothing is lost.
+            differs |= not exemptions.has_local_author(path)
         if differs:
             certain.add(Use.STATUS)
         if (certain or doubtful) and exemptions.is_ignored(path):
@@ -360,6 +383,17 @@ class History:
         self._note_for_notices(path, events, certain)
         if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
             comparison.foreign.add(path)
+
+    def _has_unknown_author(self, events: Sequence[Event], position: int) -> bool:
+        """Return whether a run has left another version of a file than it had at a position, by an unknown write."""
+        count = bisect.bisect_left(events, position, key=_POSITION)
+        end = bisect.bisect_left(events, (get_run(position) + 1) << RUN_SHIFT, key=_POSITION)
+        if count == end:
+            return False
+        last = events[end - 1]
+        seen = events[count - 1].identity if count else ABSENT
+        is_file = last.identity not in (ABSENT, NOT_A_FILE)
+        return last.author == OUTSIDE and is_file and not self.contents.are_equal(last.path, seen, last.identity)
 
     def _has_existed(self, path: bytes, position: int) -> bool:
         events = self._by_path.get(path, [])
