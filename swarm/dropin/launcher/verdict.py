@@ -24,7 +24,7 @@ _DELAYS: Final[dict[str, str]] = {
     State.CONNECTING: "the program ended before a worker had started.",
     State.QUEUED: "the batch job was still queued.",
     State.INSTALLING: f"the worker was still being set up. {_CONTINUATION}",
-    State.PREPARING: f"the program's packages and files were not ready in time. {_CONTINUATION}",
+    State.PREPARING: f"the program ended while its packages and files were being installed there. {_CONTINUATION}",
 }
 
 
@@ -92,7 +92,7 @@ class Verdict:
             return f"{subject.replace('The ', 'the ', 1)} stayed here: {obstacle.clause}{ending}"
         if self.demand.is_too_low and not self.count_calls():
             return self.demand.explain([one for one in self.hosts if not one.error])
-        return _DELAYS.get(host.state, "they had all finished elsewhere first.")
+        return _DELAYS.get(host.state, "they had all finished elsewhere before it returned a result.")
 
     def _is_obstructed(self, host: HostReport) -> bool:
         is_late = host.state in _DELAYS and bool(self.count_calls())

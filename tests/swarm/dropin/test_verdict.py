@@ -37,7 +37,7 @@ def test_the_workers_of_a_place_count_together():
 @pytest.mark.parametrize(
     ("run", "reason", "advice"),
     [
-        ({"options": "--with-local --on=lab1"}, "finished elsewhere first", WAITING),
+        ({"options": "--with-local --on=lab1"}, "finished elsewhere before it returned a result", WAITING),
         ({"hosts": [LAB1._replace(state=State.PREPARING)]}, "The next run continues", WAITING),
         ({"hosts": [LAB1._replace(state=State.FAILED, error="refused")]}, "refused", "  ssh lab1 true"),
         ({"demand": Demand(served_s=9, peak_calls=2, processes=2)}, "at least 10 calls", WAITING),
