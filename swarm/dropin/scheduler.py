@@ -409,8 +409,7 @@ class Scheduler:
             call_s = self.estimate_call_s(first.context.name)
             backlog_s = (len(self._waiting) + len(self._staying)) * call_s / self._own.size
             if not workers.size:
-                # Calls also wait while new interpreters start, and until then nothing shows how long they take.
-                if sharing.is_worth_connecting(backlog_s or self._own.start_s, workers.start_s):
+                if sharing.is_worth_connecting(backlog_s, workers.start_s):
                     workers.connect()
                 return
             depth = self._choose_depth(workers, first, call_s)

@@ -3,7 +3,6 @@
 import functools
 import math
 import pickle
-import time
 from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from types import SimpleNamespace
@@ -287,18 +286,6 @@ def test_a_job_is_opened_only_for_enough_work(count, is_connecting):
     futures = submit(Scheduler(own, workers, is_sharing=True), count)
     drain(own)
     assert (workers.is_connecting, set(list_results(futures))) == (is_connecting, {"own"})
-
-
-@pytest.mark.parametrize(("elapsed_s", "is_connecting"), [(0, False), (3, True)])
-def test_a_job_is_opened_while_new_interpreters_start_unless_the_program_is_short(
-    monkeypatch, elapsed_s, is_connecting
-):
-    monkeypatch.setattr("swarm.dropin.sharing._started_at", time.monotonic() - elapsed_s)
-    own, workers = FakeLane("own"), FakeLane("workers")
-    monkeypatch.setattr(FakeLane, "start_s", property(lambda lane: float(lane is own)))
-    workers.size = 0
-    submit(Scheduler(own, workers, is_sharing=True), 10)
-    assert workers.is_connecting == is_connecting
 
 
 @pytest.mark.parametrize("is_isolated", [True, False])
