@@ -87,7 +87,7 @@ class Listing:
             status = os.stat(path)
             is_linked = True
         if stat.S_ISREG(status.st_mode):
-            self.stamps[path] = read_stamp(status)
+            self.stamps[path] = Stamp._make(_STAMP_FIELDS(status))
             return None
         if not stat.S_ISDIR(status.st_mode):
             return "it is not a regular file"
@@ -129,10 +129,6 @@ def _is_listed(layout: Layout, path: str) -> bool:
             return False
         path = os.path.dirname(path)
     return check_directory(root) is None
-
-
-def read_stamp(status: os.stat_result) -> Stamp:
-    return Stamp._make(_STAMP_FIELDS(status))
 
 
 def _is_unchanged(stamp: Stamp, name: str, directory: int) -> bool:

@@ -24,7 +24,7 @@ from swarm.content.cid import LEAF_BYTES, Link, raw_cid
 from swarm.content.file_archive import Stored, build_leaves
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import MAX_INPUT_BYTES
-from swarm.dropin.files.listing import DIRECTORY, Stamp, read_stamp
+from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.uploads import upload_leaves
 from swarm.errors import ConfigurationError
 from swarm.formatting.sizes import format_bytes
@@ -74,8 +74,7 @@ class Snapshot:
         total_bytes = sum(stamp.size_bytes for stamp in stamps.values())
         check_size(total_bytes)
         self.decisions: Final[dict[str, Decision]] = {}
-        #: Each run, its blocks, and whether any later change of its files shows in their stamps.
-        self._runs: Final[list[tuple[_Run, _Blocks, bool]]] = []
+        self._runs: Final[list[tuple[_Run, _Blocks]]] = []
         file = get_cache_file("snapshots", [_CACHE_FORMAT, *roots])
         cached = read_cache_file(file, dict[str, _Blocks]) or {}
         current = {}
@@ -87,7 +86,7 @@ class Snapshot:
             blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
             if is_cacheable:
                 current[key] = blocks
-            self._runs.append((run, blocks, is_cacheable))
+            self._runs.append((run, blocks))
             self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
             done_bytes += sum(size_bytes for _, size_bytes in blocks.leaves)
             report("Reading", done_bytes, total_bytes)
@@ -97,18 +96,18 @@ class Snapshot:
 
     def upload(self, client: Client, job: JobId, report: Report) -> ContentRef:
         """Send the blocks that the root lacks."""
-        leaves = [Link(*leaf) for _, blocks, _ in self._runs for leaf in blocks.leaves]
+        leaves = [Link(*leaf) for _, blocks in self._runs for leaf in blocks.leaves]
         if not leaves:
             return client.upload_input(job, b"")
         return upload_leaves(client, job, leaves, self._read_missing, functools.partial(report, "Sending"))
 
     def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
-        for run, blocks, trusts_stamps in self._runs:
+        for run, blocks in self._runs:
             if missing.isdisjoint(cid for cid, _ in blocks.leaves):
                 continue
             for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
                 if cid in missing:
-                    if not (trusts_stamps and _has_stamps(run)) and raw_cid(leaf) != cid:  # hashing is slow
+                    if raw_cid(leaf) != cid:
                         raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
                     missing.remove(cid)
                     yield cid, leaf
@@ -142,10 +141,6 @@ def decide_files(
 def is_settled(stamp: Stamp) -> bool:
     """Return whether the next change of a file is sure to change its stamp."""
     return time.time_ns() - stamp.changed_ns > (_FINE_TICK_NS if stamp.changed_ns % 10**7 else _COARSE_TICK_NS)
-
-
-def _has_stamps(run: _Run) -> bool:
-    return all(stamp is DIRECTORY or stamp == read_stamp(os.stat(path)) for path, stamp in run)
 
 
 def _cut(stamps: Mapping[str, Stamp], total_bytes: int) -> Iterator[_Run]:

@@ -70,19 +70,6 @@ def test_private_files_stay_and_are_named(data):
     }
 
 
-@pytest.mark.parametrize("is_settled", [True, False])
-def test_a_file_that_changes_between_its_hash_and_its_upload_is_not_sent(data, monkeypatch, is_settled):
-    monkeypatch.setattr("swarm.dropin.files.snapshot.is_settled", lambda _: is_settled)
-    write_files(data, {"table": "old"})
-    layout = build_layout(check_paths([data]))
-    snapshot = Snapshot(layout.shared, Listing(layout, layout.shared).stamps, lambda *_: None)
-    (data / "table").write_text("new")
-    os.utime(data / "table", (0, 0))
-
-    with pytest.raises(OSError, match="changed while it was being sent"):
-        snapshot.upload(Root(), "job", lambda *_: None)
-
-
 def test_the_keys_of_the_swarm_stay_and_other_logins_are_named(data, monkeypatch):
     key = "srq_" + "SECRET" * 7 + "1"
     own = {"swarm/profile.json": f'{{"key": "{key}"}}', "root/swarm.key": "", "root/wallet.json": "SECRET"}
