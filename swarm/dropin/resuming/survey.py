@@ -21,7 +21,7 @@ from swarm.dropin.resuming.unnamed_outputs import OutputSearch
 
 __all__: list[str] = []
 
-INTERVAL_S: Final = 1.0
+_INTERVAL_S: Final = 1.0
 
 
 class Survey:
@@ -59,7 +59,7 @@ class Survey:
 
     def note_result(self) -> None:
         """Search after a local result, in case the program is killed."""
-        if time.monotonic() - self._searched_at > INTERVAL_S:
+        if time.monotonic() - self._searched_at > _INTERVAL_S:
             self._record()
 
     def finish(self) -> None:

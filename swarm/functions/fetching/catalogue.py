@@ -24,6 +24,7 @@ _MAX_REPEATED: Final = 200
 _CALLS_AHEAD: Final = 3
 #: A wrong prediction of a larger file would waste too much.
 _MAX_AHEAD_BYTES: Final = 64_000_000
+_MAX_CREDIT: Final = 4 * _CALLS_AHEAD
 
 Ask = Callable[[Query | Download], tuple[Answer, list[int]]]
 
@@ -64,6 +65,8 @@ class Catalogue:
         self._loaded: Final[set[str]] = set()
         #: The answers about the files that are downloaded for this task's later calls.
         self._ahead: Final[dict[str, Future[Answer]]] = {}
+        #: The number of such downloads that may begin. Calls may skip their files, so only a task or a use adds more.
+        self._credit = _CALLS_AHEAD
         self._threads: Final = ThreadPoolExecutor(_CALLS_AHEAD)
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
@@ -76,6 +79,7 @@ class Catalogue:
             self._unload(self._loaded.pop())
         while self._ahead:
             self._ahead.popitem()[1].cancel()
+        self._credit = max(1, self._credit)
 
     def find(self, path: str, need: Need = Need.STATUS) -> Node:
         if len(self._used) < _MAX_REPEATED:
@@ -87,9 +91,11 @@ class Catalogue:
 
     def load(self, path: str, need: Need) -> None:
         """Ask about a path and its parents, unless the answer is known. Other paths share that round trip."""
-        if need is Need.CONTENT and path in self._ahead:
+        if need is Need.CONTENT and (download := self._ahead.pop(path, None)):
+            self._credit = min(_MAX_CREDIT, self._credit + 2)
             with contextlib.suppress(OSError):  # it is asked for again, because the file may have changed meanwhile
-                self._accept(self._ahead.pop(path).result())
+                if not download.cancel():  # otherwise, it was waiting for a thread
+                    self._accept(download.result())
         if self._get(path, need) is not None:
             return
         predicted = dict.fromkeys(self._used_before, Need.STATUS)
@@ -120,7 +126,9 @@ class Catalogue:
         """Begin to download the next calls' files, if they exist. Otherwise, each call would wait for its own."""
         for later in self._predict(path, _CALLS_AHEAD):
             node = self._get(later, Need.STATUS) or MISSING
-            if later not in self._ahead and not node.satisfies(Need.CONTENT) and node.size_bytes <= _MAX_AHEAD_BYTES:
+            is_wanted = not node.satisfies(Need.CONTENT) and node.size_bytes <= _MAX_AHEAD_BYTES
+            if is_wanted and self._credit and later not in self._ahead:
+                self._credit -= 1
                 with contextlib.suppress(RuntimeError):  # the host allows no further thread
                     self._ahead[later] = self._threads.submit(self._download, os.fsencode(later))
 

@@ -209,6 +209,17 @@ def test_the_next_calls_large_files_are_downloaded_while_a_call_runs(home):
         host.read("2.bin")
 
 
+def test_a_host_stops_downloading_ahead_if_calls_skip_their_files(home):
+    host = read_first_of(home, 40)
+
+    for host.call in range(4, 40, 4):
+        assert host.read(f"{host.call}.bin") == str(host.call).encode() * 100_000
+        concurrent.futures.wait(host.catalogue._ahead.values())
+
+    downloaded = {request.node.inode for request in host.requests if not isinstance(request, Query)}
+    assert downloaded == {os.stat(f"{number}.bin").st_ino for number in (1, 3, *range(0, 40, 4))}
+
+
 def test_a_later_task_does_not_get_the_version_that_was_downloaded_ahead(home):
     host = read_first_of(home, 4)
     Path("1.bin").write_bytes(b"x" * 100_000)
