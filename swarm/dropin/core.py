@@ -126,7 +126,7 @@ class Core:
         self._clock: threading.Thread | None = None
         self._start_own(is_pool=is_pool)  # a fork must not copy the locks of the following threads
         self.scheduler: Final = self._create_scheduler()
-        self._holder: Final = _Holder(self._lock, self._program, self._sender or self._helpers, placement)
+        self._holder: Final = _Holder(self._lock, self._program, self._sender or self._helpers, self._pool)
         self.shortcut: Final = Shortcut(
             self.scheduler, self.own, self.own.size * (_POOL_WINDOW if is_pool else _EXECUTOR_WINDOW)
         )
@@ -380,11 +380,12 @@ class _Holder:
     """
 
     def __init__(
-        self, lock: threading.RLock, program: Globals, user: Sender | HelperLane | None, placement: Placement
+        self, lock: threading.RLock, program: Globals, user: Sender | HelperLane | None, pool: PoolSettings
     ) -> None:
         self._lock: Final = lock
         self._user: Final = user
-        self._counts_time: Final = placement is Placement.WORKERS
+        self._recorder: Final = pool.recorder
+        self._counts_time: Final = pool.placement is Placement.WORKERS
         self._busy_at: float | None = None
         self.hold(program)
 
@@ -396,6 +397,7 @@ class _Holder:
         self._busy_at = self._busy_at or time.monotonic()
 
     def note_idle(self) -> None:
+        self._recorder.note_idle()
         busy_at = self._busy_at
         self._busy_at = None
         if busy_at is not None and self._counts_time:

@@ -15,16 +15,14 @@ from typing import Final
 from swarm.content.environment import EnvironmentReport
 from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import remove_volatile
-from swarm.dropin.files.listing import Listing, Stamp
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
-from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
-from swarm.dropin.resuming.survey import INTERVAL_S
+from swarm.dropin.resuming.shared_outputs import SharedOutputs
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 
@@ -48,7 +46,6 @@ _program: Final = SimpleNamespace(
     is_explained=False,
     local_runs=set(),
     announced_count=None,
-    lists_at=0.0,
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
@@ -135,6 +132,7 @@ class Recorder:
         self._position: int | None = None
         self.last_chunk = -1
         self._has_results = False
+        self._outputs: SharedOutputs | None = None
 
     @property
     def witness(self) -> tuple[bytes, int, bool] | None:
@@ -158,6 +156,7 @@ class Recorder:
         if self._position is None:
             _program.trackers[tracker.layout.shared] = tracker
             tracker.on_write = history.note_write
+            self._outputs = SharedOutputs(tracker, history) if tracker.layout.writable else None
             changed = {*changed, *history.list_paths(tracker.layout.shared)}
         elif not changed and not history.opened:
             return
@@ -230,11 +229,15 @@ class Recorder:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
 
-    def note_own_result(self) -> None:
+    def note_own_result(self, running_since_ns: float) -> None:
         self.note_result()
         self.runs.survey.note_result()
-        if time.monotonic() > _program.lists_at:
-            _list_shared_outputs(self.runs)
+        if self._outputs is not None:
+            self._outputs.note_result(running_since_ns)
+
+    def note_idle(self) -> None:
+        if self._outputs is not None:
+            self._outputs.note_idle()
 
     def find_replaced_input(self, attempt: Attempt, reads: tuple[int, ...]) -> str | None:
         """Return a file that a result depends on, and that the program replaced before it had seen that result."""
@@ -278,26 +281,12 @@ def _find_offered_change(runs: Runs, run: int) -> bytes | None:
     return min(runs.list_unrecorded_changes(run, (), offer.paths), default=None)
 
 
-def _list_shared_outputs(runs: Runs) -> None:
-    """Record the changes to the paths of ``--files``. Compiled code can make them without any sign in its process."""
-    started_at = time.monotonic()
-    changed: dict[str, Stamp] = {}
-    with LOCK:
-        for tracker in _program.trackers.values():
-            stamps = Listing(tracker.layout, tracker.layout.writable, tracker.stamps).stamps
-            changed.update(stamps.items() - tracker.stamps.items())
-        runs.history.note_versions(changed)
-    _program.lists_at = started_at + max(INTERVAL_S, (time.monotonic() - started_at) / MAX_TIME_SHARE)
-
-
 def _finish() -> None:
     runs: Runs | None = _program.runs
     if runs is None:
         return
     error = None if hasattr(sys, "ps1") else getattr(sys, "last_value", None)
     runs.survey.finish()
-    if _program.lists_at:
-        _list_shared_outputs(runs)
     with LOCK:
         runs.history.close()
     is_interrupted = runs.is_interrupted or isinstance(error, KeyboardInterrupt)

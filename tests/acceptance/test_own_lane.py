@@ -347,14 +347,16 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
     assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
 
 
-@pytest.mark.parametrize("ending", ["", "time.sleep(1.1), pool.apply(abs, [1]), os._exit(0)"], ids=["ended", "killed"])
+@pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
 @pytest.mark.parametrize(
     "effect",
     [
         'libc.close(libc.creat(b"out/empty", 0o644))',
         'mmap.mmap(libc.open(b"out/table", os.O_RDWR), 0).write(b"new")',
+        'libc.rename(b"out/table", b"table"), libc.rename(b"out/other", b"out/table")',
+        'libc.unlink(b"out/other")',
     ],
-    ids=["created", "mapped"],
+    ids=["created", "mapped", "moved", "deleted"],
 )
 def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(user, effect, ending):
     source = f"""
@@ -365,6 +367,7 @@ def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_wri
         shutil.rmtree("out", ignore_errors=True)
         os.mkdir("out")
         pathlib.Path("out/table").write_text("old")
+        pathlib.Path("out/other").write_text("other")
         with multiprocessing.Pool(1) as pool:
             pool.apply(make)
             print(sorted(os.listdir("out")), pathlib.Path("out/table").read_text(), flush=True)
@@ -372,7 +375,38 @@ def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_wri
         """
     first, second = (user.run(source, "--files", "out", "--resume") for _ in range(2))
     assert first.stdout == second.stdout, second.stderr
-    assert first.stdout in ("['empty', 'table'] old\n", "['table'] new\n")
+    assert first.stdout not in ("", "['other', 'table'] old\n")
+
+
+def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(user):
+    source = """
+        import multiprocessing, os
+        os.system("rm -rf out; mkdir out")
+        with multiprocessing.Pool(1) as pool:
+            pool.apply(abs, [1])
+            os.system("echo done > out/report")
+        """
+    user.run(source, "--files", "out", "--resume")
+    assert user.run(source, "--files", "out", "--resume").stderr.endswith("Reused the results of 1 of 1 call.\n")
+
+
+def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(user):
+    source = """
+        import ctypes, multiprocessing, os, time
+        def work():
+            if not os.path.exists("is_resumed"):
+                ctypes.CDLL(None).creat(b"out/part", 0o644)
+                time.sleep(60)
+        os.makedirs("out", exist_ok=True)
+        pool = multiprocessing.Pool(2)
+        pool.apply_async(work)
+        pool.apply(time.sleep, [1])
+        os.killpg(0, 9) if os.path.exists("out/part") else pool.terminate()
+        """
+    assert user.run(source, "--files", "out", "--resume").returncode == -signal.SIGKILL
+    (user.home / "out/part").unlink()
+    (user.home / "is_resumed").touch()
+    assert "Reused the results of 1 of 2 calls" in user.run(source, "--files", "out", "--resume").stderr
 
 
 def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_empty(user):

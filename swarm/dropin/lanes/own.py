@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 import multiprocessing
 import os
 import pickle
 import threading
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, Final
@@ -70,6 +72,8 @@ class OwnLane(ProcessLane):
         self._recorder: Final = recorder
         self._is_pool: Final = is_pool
         self._job: Final = OWN_PREFIX + os.urandom(8).hex()
+        #: The time at which each unfinished group was sent.
+        self._sent_ns: Final[dict[Group, int]] = {}
         #: The names of the main module that the processes have, or None if they do not import it.
         self._inherited: frozenset[str] | None = None
         if processes.is_fork:
@@ -122,6 +126,7 @@ class OwnLane(ProcessLane):
             key = (_LOKY_JOB if uses_loky else self._job, next(_numbers))
             self._recorder.record_sent(key, group.calls)
         calls = self._pack(group, uses_loky=uses_loky)
+        self._sent_ns[group] = time.time_ns()
         task = Task(calls, self._recorder.witness, key, group.limit_s, program.number, len(layers))
         if uses_loky and self.run_in_loky is not None:
             future = self.run_in_loky(repeat_in_loky(task, first.reductions))
@@ -171,6 +176,7 @@ class OwnLane(ProcessLane):
         try:
             (reply,) = future.result()
         except BaseException as exc:  # noqa: BLE001 -- a call may raise anything
+            self._sent_ns.pop(group, None)
             if _is_unsent(exc) and group.calls[0].is_prepared:
                 self.uses_loky = False  # our own pickles also cover locks, and globals that the script must create
                 finish(Outcome())
@@ -180,12 +186,13 @@ class OwnLane(ProcessLane):
             self._finish(group, key, finish, reply)
 
     def _finish(self, group: Group, key: TaskKey | None, finish: Finish, reply: Reply | BaseException) -> None:
+        self._sent_ns.pop(group, None)
         if isinstance(reply, BaseException):
             finish(reply)
             return
         values, took_s, has_appended, written = reply
         self.has_appended |= has_appended
-        self._recorder.note_own_result()
+        self._recorder.note_own_result(min(self._sent_ns.copy().values(), default=math.inf))
         if shared := group.calls[0].shared:
             values = self._finish_shared(group, key, shared, values)
         entries = values[: group.count] if group.calls[0].is_prepared else [values]

@@ -74,7 +74,7 @@ class Exemptions(NamedTuple):
     is_local: bool
     is_local_output: Callable[[bytes, bool], bool]
     is_ignored: Callable[[bytes], bool]
-    has_local_author: Callable[[bytes], bool] = lambda _: False
+    has_local_author: Callable[[bytes], bool]
 
 
 class _Changes:
@@ -177,8 +177,6 @@ class History:
         #: The paths that the program has opened for writing, and those of them that have not been examined since.
         self._own: Final[set[bytes]] = set()
         self.opened: Final[set[bytes]] = set()
-        #: What ``note_versions`` got last.
-        self._noted: dict[bytes, Identity] = {}
         self._comparisons: Final[dict[tuple[int, bool], _Comparison]] = {}
         #: A call has stayed valid although some files have changed, so its neighbours may have had other effects.
         self._has_diverged = False
@@ -209,19 +207,17 @@ class History:
         self.opened.clear()
         self._save(events)
 
-    def note_versions(self, stamps: Mapping[str, Stamp]) -> None:
-        """Record the files that have changed since the last submission, unless the program or a worker writes them.
+    def note_versions(self, stamps: Mapping[str, Stamp | None]) -> None:
+        """Tell later runs of changes between two submissions, unless the program or a worker writes those paths.
 
-        This is only for later runs. Local calls may still be writing the files, so they are not digested.
+        Local calls may still be writing the files, so they are not digested.
         """
-        versions = {os.fsencode(name): _identify_stamp(stamp) for name, stamp in stamps.items()}
-        gone = {path: ABSENT for path in self._noted.keys() - versions.keys() if not os.path.lexists(path)}
         events = []
-        for path, identity in (versions | gone).items() - self._noted.items():
+        for name, stamp in stamps.items():
+            path = os.fsencode(name)
             known = self._by_path.get(path)
             if path not in self._own and not (known and is_call(known[-1].author)):
-                events.append(self._create(path, OUTSIDE, identity))
-        self._noted = versions
+                events.append(self._create(path, OUTSIDE, _identify_stamp(stamp)))
         if events:
             self._journal.add(Changed(events))
 
@@ -392,8 +388,7 @@ class History:
             return False
         last = events[end - 1]
         seen = events[count - 1].identity if count else ABSENT
-        is_file = last.identity not in (ABSENT, NOT_A_FILE)
-        return last.author == OUTSIDE and is_file and not self.contents.are_equal(last.path, seen, last.identity)
+        return last.author == OUTSIDE and not self.contents.are_equal(last.path, seen, last.identity)
 
     def _has_existed(self, path: bytes, position: int) -> bool:
         events = self._by_path.get(path, [])

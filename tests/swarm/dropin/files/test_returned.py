@@ -154,7 +154,9 @@ def test_a_resumed_run_notices_a_save_that_made_a_call_fail(project):
         path.write_text("saved")
         raise Conflict(str(path))
     resumed = History(SimpleNamespace(records=records, add=records.append), 1, 0)
-    assert resumed.find_change(position, None, Exemptions(False, lambda *_: False, lambda _: False)) == bytes(path)
+    assert resumed.find_change(
+        position, None, Exemptions(False, lambda *_: False, lambda _: False, lambda _: False)
+    ) == bytes(path)
 
 
 @pytest.mark.parametrize(

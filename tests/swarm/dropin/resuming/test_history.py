@@ -14,7 +14,7 @@ from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import Delivered
 from tests.package_index import write_files
 
-NOTHING = Exemptions(False, lambda *_: False, lambda _: False)
+NOTHING = Exemptions(False, lambda *_: False, lambda _: False, lambda _: False)
 
 
 class Runs:
