@@ -80,7 +80,7 @@ def _check_script(name: str, options: Mapping[str, Any]) -> None:
     if locate_command(name) is not None:
         return
     if os.path.exists(name) and (options["files"] or options["read"]):
-        hint = "--read and --files take one path each, so repeat them: --read data --read models"
+        hint = "--read and --files take one path each, so repeat them:\n--read data --read models"
         raise ConfigurationError(f"{name} is not a script", hint=hint)
     if not os.path.exists(name) and options["on"]:
         hint = f"separate hosts with commas: --on {options['on'][-1]},{name}"
