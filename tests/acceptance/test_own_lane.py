@@ -390,6 +390,23 @@ def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(
     assert user.run(source, "--files", "out", "--resume").stderr.endswith("Reused the results of 1 of 1 call.\n")
 
 
+def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(user):
+    source = """
+        import multiprocessing, os, pathlib, subprocess
+        def copy(name):
+            subprocess.run(["sort", "-o", f"out/{name}", name], check=True)
+            return pathlib.Path("out", name).read_text()
+        os.makedirs("out", exist_ok=True)
+        print(multiprocessing.Pool(1).map(copy, ["a.txt", "b.txt"], 1))
+        """
+    write_files(user.home, {"a.txt": "a", "b.txt": "b"})
+    user.run(source, "--files", "out", "--resume")
+    assert user.run(source, "--files", "out", "--resume").stderr.endswith("Reused the results of 2 of 2 calls.\n")
+    (user.home / "out/b.txt").unlink()
+    assert "Reusing 1 of 2 results" in user.run(source, "--files", "out", "--resume").stderr
+    assert (user.home / "out/b.txt").read_text() == "b\n"
+
+
 def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(user):
     source = """
         import ctypes, multiprocessing, os, time

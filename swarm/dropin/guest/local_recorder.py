@@ -415,15 +415,17 @@ class LocalRecorder(FileRecorder):
                 continue
             if after != before:
                 self._changed.add(os.fsencode(self._resolve(path)))
-                if self._is_output(path, before):
+                if self._is_output(path, before or ABSENT, after):
                     self.add_output(path, is_appended=False)
                     continue
             self._add_observation(kind, path)
 
-    def _is_output(self, path: str, before: Identity | None) -> bool:
+    def _is_output(self, path: str, before: Identity, after: Identity) -> bool:
         """Judge a changed file. The user may have edited one that is older than the run, or that Python has read."""
-        is_new = before is None or before == ABSENT or before.changed_ns >= self._started_ns
-        return is_new and not self.observations.has_read(path)
+        read = self.observations.find_read(path)
+        if before == ABSENT:
+            return read == ABSENT or read.has_stamp(after)  # calls often check what their command has created
+        return before.changed_ns >= self._started_ns and read == ABSENT
 
     def _has_written(self, path: str) -> bool:
         return self._task is not None and self._written.get(os.fsencode(self._resolve(path))) == self._task

@@ -53,9 +53,10 @@ class Observations:
         #: Those that have counted for single calls only.
         self._divided: Final[set[Observation]] = set()
 
-    def has_read(self, path: str) -> bool:
+    def find_read(self, path: str) -> Identity:
+        """Return the version of a file that was read last, or ``ABSENT``."""
         observation = self._latest.get(("file", os.fsencode(path)))
-        return observation is not None and observation.identity != ABSENT
+        return ABSENT if observation is None else observation.identity
 
     def list_current(self) -> list[str]:
         return [os.fsdecode(observation.name) for observation in self._current.copy()]
