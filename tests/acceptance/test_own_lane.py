@@ -360,7 +360,8 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
 )
 def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(user, effect, ending):
     source = f"""
-        import ctypes, mmap, multiprocessing, os, pathlib, shutil, time
+        import ctypes, mmap, multiprocessing, os, pathlib, shutil, sys
+        sys.modules["swarm.dropin.resuming.shared_outputs"]._FREE_S = -60  # as in a large directory
         def make():
             libc = ctypes.CDLL(None)
             {effect}

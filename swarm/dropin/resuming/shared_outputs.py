@@ -35,13 +35,15 @@ class SharedOutputs:
         self._listed_at = -math.inf
         self._spent_s = 0.0
         self._has_results = False
+        #: The number of the tracker's listings when the pool was last idle.
+        self._listings = 0
         #: The versions that the journal has from the last listing. That of a deleted file is None.
         self._changes: dict[str, Stamp | None] = {}
 
     def note_result(self, running_since_ns: float) -> None:
         """List the files now and then, in case the program is killed. The other calls began after the given time."""
         self._has_results = True
-        if time.monotonic() - self._listed_at > _INTERVAL_S and LOCK.acquire(blocking=False):
+        if time.monotonic() - self._listed_at > _INTERVAL_S and self._has_time() and LOCK.acquire(blocking=False):
             try:
                 self._record(running_since_ns - FILE_CLOCK_NS)
             finally:
@@ -49,15 +51,18 @@ class SharedOutputs:
 
     def note_idle(self) -> None:
         """List the files before the program continues. What it then writes with compiled code is no call's output."""
-        if self._has_results:
+        # The tracker lists the files for each map, so one further listing is affordable however long it takes.
+        if self._has_results and (self._has_time() or self._listings < self._tracker.listings):
             self._has_results = False
+            self._listings = self._tracker.listings
             with LOCK:
                 self._record(math.inf)
 
+    def _has_time(self) -> bool:
+        return self._spent_s < _FREE_S + (time.monotonic() - self._created_at) * MAX_TIME_SHARE
+
     def _record(self, created_before_ns: float) -> None:
         started_at = time.monotonic()
-        if self._spent_s > _FREE_S + (started_at - self._created_at) * MAX_TIME_SHARE:
-            return
         layout = self._tracker.layout
         before = {path: stamp for path, stamp in self._tracker.stamps.items() if find_root(path, layout.writable)}
         try:
