@@ -32,6 +32,7 @@ from swarm.dropin.guest.layers import CallReader, LayerReader, list_main_namespa
 from swarm.dropin.guest.local_recorder import UNRECORDED
 from swarm.dropin.guest.replies import load_reply
 from swarm.dropin.guest.shared_objects import is_pickled_by_program, is_unchanged
+from swarm.dropin.guest.task_pipe import read_task
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
 
@@ -41,7 +42,7 @@ __all__: list[str] = []
 Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
 #: The arguments of ``get_witness``, or None if there is no journal.
 WitnessArguments = tuple[bytes, int, bool] | None
-#: Each message to or from the shared queue begins with the number of its task.
+#: Each reply begins with the number of its task.
 NUMBER_BYTES: Final = 8
 #: With this number, a process asks for the layers that it lacks. Their first index follows.
 LAYERS_REQUEST: Final = 0
@@ -223,12 +224,11 @@ def serve(  # noqa: PLR0917 -- a process passes only positional arguments
                 except BaseException:  # the queue is intact, so another process can continue
                     state[0] = Activity.IDLE
                     raise
-                message = queue.recv_bytes()
-                state[0] = int.from_bytes(message[:NUMBER_BYTES]) or Activity.IDLE
+                number, message = read_task(queue)
+                state[0] = number or Activity.IDLE
             if not message or state[1] or _is_orphan():
                 return
-            link.send_bytes(message[:NUMBER_BYTES] + _answer(message, setup))
-            del message  # it may be large
+            link.send_bytes(number.to_bytes(NUMBER_BYTES) + _answer(message, setup))
 
 
 def run(task: Task) -> object:
@@ -296,11 +296,12 @@ def _initialize(initializer: Callable[..., object], setup: Setup) -> None:
         main.update(namespace)
 
 
-def _answer(message: bytes, setup: Setup) -> bytes:
+def _answer(message: bytearray, setup: Setup) -> bytes:
     """Return the pickle of a task's reply or of its exception."""
     pickle_values = functools.partial(_pickle_values, setup=setup)
     try:
-        task = Task(*pickle.loads(memoryview(message)[NUMBER_BYTES:]))  # noqa: S301 -- the program has sent it
+        task = Task(*pickle.loads(message))  # noqa: S301 -- the program has sent it
+        message.clear()  # it may be large
         (values, *details), data = _run(task, pickle_values)
         if data is None and _PLAIN.issuperset(map(type, values)):
             return pickle.dumps((values, *details), pickle.HIGHEST_PROTOCOL)

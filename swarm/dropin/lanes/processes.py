@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from swarm.dropin.guest.own import LAYERS_REQUEST, NUMBER_BYTES, Activity, Reply, Setup, Task
 from swarm.dropin.guest.replies import load_reply
+from swarm.dropin.guest.task_pipe import END, Message, encode_task, write_message
 from swarm.dropin.lanes.base import Lane
 from swarm.dropin.loading import Reference
 from swarm.errors import TaskError
@@ -83,7 +84,7 @@ class ProcessLane(Lane):
         self._context: Any = None
         self._numbers: Final = itertools.count(1)
         #: The messages that might block, for the sending thread.
-        self._outbox: Final[queue.Queue[bytes | None]] = queue.Queue()
+        self._outbox: Final[queue.Queue[Message | None]] = queue.Queue()
         self._receiver: Final = threading.Thread(target=self._receive, name="pool_results", daemon=True)
         #: Before Python 3.13, a thread counts as ended once Ctrl-C has interrupted its ``join``.
         self._ended: Final = threading.Event()
@@ -122,16 +123,17 @@ class ProcessLane(Lane):
 
     def submit(self, function: str, task: Task, layers: Sequence[bytes], done: Done) -> None:
         number = next(self._numbers)
-        message = number.to_bytes(NUMBER_BYTES) + pickle.dumps(tuple(task), pickle.HIGHEST_PROTOCOL)
+        message = encode_task(number, tuple(task))
+        size_bytes = sum(map(len, message))
         with self._lock:
             if self._is_closed:
                 raise BrokenProcessPool(self.breakage) if self.breakage else CancelledError()
             if self._receiver.ident is None or len(self._children) < self._size:
                 self.wake(min(self._size, len(self._pending) + 1))
-            self._pending[number] = _Pending(function, done, layers, len(message))
-            self._pending_bytes += len(message)
+            self._pending[number] = _Pending(function, done, layers, size_bytes)
+            self._pending_bytes += size_bytes
             if self._pending_bytes < _PIPE_BYTES and not self._outbox.unfinished_tasks:
-                _send(self._writer, message)
+                write_message(self._writer, message)
             else:
                 self._outbox.put(message)
 
@@ -142,7 +144,7 @@ class ProcessLane(Lane):
                 return
             self._is_closed = True
             for _ in self._children:
-                self._outbox.put(b"")
+                self._outbox.put(END)
             if self._context is not None and self._receiver.ident is None:  # they have run none of the program's code
                 for child in self._children:
                     child.process.kill()
@@ -295,11 +297,11 @@ class ProcessLane(Lane):
             self._answer(number, BrokenProcessPool(self.breakage) if self.breakage else CancelledError())
 
 
-def _send_outbox(outbox: queue.Queue[bytes | None], writer: Connection) -> None:
+def _send_outbox(outbox: queue.Queue[Message | None], writer: Connection) -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGPIPE])  # the program may have restored its default action
     with writer:
         while (message := outbox.get()) is not None:
-            _send(writer, message)
+            write_message(writer, message)
             del message  # it may be large
             outbox.task_done()
 
