@@ -18,6 +18,7 @@ from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.pickles.digests import select_hash
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
@@ -64,6 +65,7 @@ def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
                 is_own=placement.starts_here,
                 may_be_own=placement.starts_here or placement.falls_back,
             )
+            select_hash(uses_blake3=_program.runs.uses_blake3)
             if _program.runs.journal.follows_unfinished:
                 NOTICES.add(
                     "The previous run did not finish. To reuse its results, press Ctrl-C now, and "

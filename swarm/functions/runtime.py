@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -14,10 +15,10 @@ PURE_MODULES: Final = ("attr", "attrs", "cloudpickle", "swarm", "typing_extensio
 COMPILED_MODULES: Final = ("msgspec", "orjson")
 
 
-def list_compiled_requirements() -> list[str]:
+def list_compiled_requirements(modules: Iterable[str] = COMPILED_MODULES) -> list[str]:
     import importlib.metadata  # it is slow to import, and rarely needed
 
-    return [f"{name}=={importlib.metadata.version(name)}" for name in COMPILED_MODULES]
+    return [f"{name}=={importlib.metadata.version(name)}" for name in modules]
 
 
 def list_project_files() -> dict[str, os.DirEntry[str]]:

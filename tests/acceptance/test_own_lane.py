@@ -552,3 +552,28 @@ def test_large_arrays_are_mapped_as_by_loky(tmp_path):
             return type(array).__name__, array.flags.writeable, float(array.sum()), os.environ["OMP_NUM_THREADS"]
         print(joblib.Parallel(2)(joblib.delayed(describe)(numpy.ones(size)) for size in (10, 10**6, 3 * 10**7)))
         """)
+
+
+@pytest.mark.parametrize(
+    "table", ["bytes(5_000_000) + bytes([last])", "[Row(0) for _ in range(5000)] + [Row(last)]"], ids=["bytes", "rows"]
+)
+def test_the_last_item_of_a_large_global_decides_whether_calls_are_reused(user, table):
+    source = f"""
+        import multiprocessing, pathlib
+        class Row:
+            def __init__(self, value):
+                self.value = value
+            def __int__(self):
+                return self.value
+        def add(number):
+            return number + int(TABLE[-1])
+        last = int(pathlib.Path(".last").read_text())
+        TABLE = {table}
+        with multiprocessing.Pool(2) as pool:
+            print(pool.map(add, [10, 20]))
+    """
+    for last, notice in ((1, "no recorded run"), (1, "2 of 2 calls"), (2, "TABLE is not the same")):
+        (user.home / ".last").write_text(str(last))
+        done = user.run(source, "--resume")
+        assert done.stdout == f"{[10 + last, 20 + last]}\n"
+        assert notice in " ".join(done.stderr.split())

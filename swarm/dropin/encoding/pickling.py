@@ -10,7 +10,6 @@ import contextlib
 import enum
 import functools
 import gc
-import hashlib
 import importlib
 import importlib.util
 import io
@@ -50,9 +49,8 @@ _FIRST_LINE_INDEX: Final = 13
 #: An earlier pickle of up to this size costs little if a first attempt pickles its objects again.
 _MAX_REPEATED_BYTES: Final = 8000
 _VOLATILE_BYTES: Final = VOLATILE.encode()
-_VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
+VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_MAX_DIGESTED_BYTES: Final = 10**9
 #: Pickling this many objects of this size can exhaust neither the stack nor the memory.
 _MAX_HARMLESS_OBJECTS: Final = 2000
 _MAX_HARMLESS_BYTES: Final = 100_000
@@ -112,23 +110,11 @@ def _mark_volatile(value: object) -> object:
 
 def remove_volatile(data: bytes) -> bytes:
     """Return the part of a pickle that is the same in every run."""
-    return _VOLATILE_PATTERN.sub(b"", data) if has_volatile(data) else data
+    return VOLATILE_PATTERN.sub(b"", data) if has_volatile(data) else data
 
 
 def has_volatile(data: bytes) -> bool:
     return _VOLATILE_BYTES in data
-
-
-def digest_stable(data: bytes) -> bytes:
-    """Return the digest of ``remove_volatile(data)``, without copying a pickle that may be large."""
-    digest = hashlib.sha256()
-    view = memoryview(data)
-    start = 0
-    for match in _VOLATILE_PATTERN.finditer(data) if has_volatile(data) else ():
-        digest.update(view[start : match.start()])
-        start = match.end()
-    digest.update(view[start:])
-    return digest.digest()
 
 
 class Pickler(_Base):  # type: ignore[misc]
@@ -240,7 +226,7 @@ class DescribingPickler(Pickler):
     _adds_slots = False
 
 
-class _DigestingPickler(DescribingPickler):
+class DigestingPickler(DescribingPickler):
     """A pickler that describes what a fork inherits. Its pickles are never loaded."""
 
     def reducer_override(self, value: Any) -> Any:
@@ -261,7 +247,7 @@ class _DigestingPickler(DescribingPickler):
         return reduced
 
 
-class _CautiousPickler(_DigestingPickler):
+class _CautiousPickler(DigestingPickler):
     """A pickler that raises ``OverflowError`` before it would do anything that ``is_harmless`` rules out."""
 
     _count = 0
@@ -287,28 +273,6 @@ def is_harmless(value: object, known: Mapping[str, object], inspect: Callable[[A
     except Exception as exc:  # noqa: BLE001 -- after any other error, a second attempt ends at the same point
         return not isinstance(exc, OverflowError)
     return True
-
-
-def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None] | None) -> bytes | None:
-    """Return a value's digest without keeping its pickle, or None if the value is too large or has no pickle."""
-    digest = hashlib.sha256()
-    size_bytes = 0
-
-    def write(data: Any) -> None:
-        nonlocal size_bytes
-        piece = remove_volatile(data) if type(data) is bytes else pickle.PickleBuffer(data).raw()
-        size_bytes += len(piece)
-        if size_bytes > _MAX_DIGESTED_BYTES:
-            raise OverflowError
-        digest.update(piece)
-
-    try:
-        _DigestingPickler(known, inspect, SimpleNamespace(write=write)).dump(value)
-    except MemoryError:
-        raise
-    except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
-        return None
-    return digest.digest()
 
 
 class Pickled:

@@ -40,6 +40,8 @@ __all__: list[str] = []
 _RETRY_S: Final = 30.0
 #: Checking, sending and loading the globals takes about this many times as long as digesting them.
 _SENDING_FACTOR: Final = 30
+#: Their transfer takes further time. Arguments reach a host at about this rate.
+_SENT_BYTES_PER_S: Final = 20_000_000
 #: The time between requests for a task that its worker may have started.
 _ASKING_S: Final = 0.5
 #: Without an answer from the root for this long, such a worker counts as lost.
@@ -108,7 +110,8 @@ class HelperLane(Lane):
 
     @property
     def start_s(self) -> float:
-        return _SENDING_FACTOR * self.program.state.pickling_s
+        state = self.program.state
+        return _SENDING_FACTOR * state.pickling_s + state.size_bytes / _SENT_BYTES_PER_S
 
     @property
     def abandoned(self) -> int:

@@ -37,7 +37,9 @@ def find_runtime(python: str) -> str:
     file = os.path.join(locate_xdg_home("cache"), "task-swarm", "runtimes", name)
     # Installing a package changes the time of its directory.
     stamps = [f"{entry} {os.stat(entry).st_mtime_ns}" for entry in sys.path if os.path.isdir(entry)]
-    key = [executable.st_dev, executable.st_ctime_ns, __file__, *stamps]
+    # In a checkout, the runtime's list of packages can change without an installation.
+    builder = os.path.join(os.path.dirname(__file__), "runtime.py")
+    key = [executable.st_dev, executable.st_ctime_ns, builder, os.stat(builder).st_mtime_ns, *stamps]
     with contextlib.suppress(OSError, ValueError), open(file, "rb") as reader:
         known_key, directory = json.load(reader)
         if known_key == key and os.path.isdir(directory):

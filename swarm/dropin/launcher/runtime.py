@@ -22,6 +22,7 @@ __all__: list[str] = []
 
 #: What a pool needs beside the modules of a child process.
 _POOL_MODULES: Final = ("cachetools", "packaging", "pathspec")
+_COMPILED_MODULES: Final = (*COMPILED_MODULES, "blake3")
 _DESCRIBE: Final = (
     "import sys, sysconfig; print('%d.%d %s' % (sys.version_info[:2] + (sysconfig.get_config_var('SOABI'),)))"
 )
@@ -43,9 +44,9 @@ def prepare_runtime(python: str) -> Path:
         )
     is_own_version = abi == sysconfig.get_config_var("SOABI")
     sources = [
-        locate_module(name) for name in (*PURE_MODULES, *_POOL_MODULES, *(COMPILED_MODULES if is_own_version else ()))
+        locate_module(name) for name in (*PURE_MODULES, *_POOL_MODULES, *(_COMPILED_MODULES if is_own_version else ()))
     ]
-    requirements = [] if is_own_version else list_compiled_requirements()
+    requirements = [] if is_own_version else list_compiled_requirements(_COMPILED_MODULES)
     directory = get_cache_file("runtimes", [abi, *map(str, sources), *requirements]).with_suffix("")
     if directory.exists():
         return directory

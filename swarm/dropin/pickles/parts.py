@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import hashlib
 import itertools
 import mmap
 import operator
@@ -21,8 +20,10 @@ from cachetools import LRUCache
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.definitions import Reduced
-from swarm.dropin.encoding.pickling import MAIN, Pickled, Pickler, digest_stable, has_volatile, is_definition
+from swarm.dropin.encoding.pickling import MAIN, Pickled, has_volatile, is_definition
 from swarm.dropin.guest.shared_objects import is_mutable
+from swarm.dropin.pickles.bulk import BulkPickler
+from swarm.dropin.pickles.digests import digest_exact, digest_stable
 from swarm.dropin.pickles.reducers import Reductions
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import is_own
@@ -102,7 +103,7 @@ class Parts:
         sample = data[:: len(data) // 61 + 1]
         if (recent := self._recent.get(sample)) is not None and recent[0] == data:
             return recent[1]
-        digest = hashlib.sha256(data).digest()
+        digest = digest_exact(data)
         if (part := self._known.get(digest)) is None:
             fingerprint = digest_stable(data) if has_volatile(data) else digest
             part = self._known[digest] = Part(fingerprint, data, len(data))
@@ -241,7 +242,7 @@ class CallPickler:
         return True
 
 
-class _SharingFinder(Pickler):
+class _SharingFinder(BulkPickler):
     """A pickler that finds the objects which several items reach. It runs their hooks in the standard pool's order.
 
     Args:
@@ -257,8 +258,6 @@ class _SharingFinder(Pickler):
         #: The index of the first item that reaches each object, by its ID. The memo keeps the objects alive.
         self._owners: Final = {id(link.value): -1 for link in kept}
         self._repeated: Final[dict[int, object]] = {}
-        #: The classes that need no special treatment. Finding that out for each instance would be slow.
-        self._ordinary: Final[set[type]] = set()
 
     def find(self, items: Sequence[object]) -> list[object]:
         for self._index, item in enumerate(() if are_scalars(items) else items):
@@ -266,14 +265,6 @@ class _SharingFinder(Pickler):
         return [
             self._repeated[key] for key in self._owners if key in self._repeated and holds_state(self._repeated[key])
         ]
-
-    def reducer_override(self, value: Any) -> Any:
-        if type(value) in self._ordinary:
-            return NotImplemented
-        reduced = super().reducer_override(value)
-        if reduced is NotImplemented and is_own(type(value).__module__) and not is_definition(value):
-            self._ordinary.add(type(value))
-        return reduced
 
     def persistent_id(self, value: object) -> bool | None:
         if type(value) in SCALAR_TYPES:

@@ -40,8 +40,6 @@ from swarm.dropin.encoding.pickling import (
     DescribingPickler,
     Pickled,
     Pickler,
-    digest_inherited,
-    digest_stable,
     find_main_name,
     is_definition,
     is_harmless,
@@ -49,6 +47,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, Limits
 from swarm.dropin.guest import layers
+from swarm.dropin.pickles.digests import digest_inherited, digest_stable
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
 from swarm.dropin.reasons import NeedsThisMachine
@@ -109,7 +108,8 @@ class State:
         stored: Those that the code assigns to.
         called: The functions of the calls, in order. A class stands for its instances.
         redefined: The globals that cannot be pickled, and would get second copies of classes that processes have.
-        pickling_s: The CPU time that pickling the globals has taken, which is a measure of their size.
+        pickling_s: The CPU time that pickling the globals has taken.
+        size_bytes: The size of the pickles that have been digested.
         line: The line of the main module that was running.
     """
 
@@ -136,6 +136,7 @@ class State:
         self.called: Final[dict[object, object]] = {}
         self.redefined: Final[list[str]] = []
         self.pickling_s = 0.0
+        self.size_bytes = 0
         self.line: Final[int] = _find_main_line() if origin is None else origin.line
         self._check: Final = check or (lambda _data, _subject: None)
         self._is_checked: Final = check is not None
@@ -324,14 +325,15 @@ class State:
             if (key, id(value)) not in _undigestible and (
                 digest := self._read(key, value, digest_inherited, DIGEST_LIMITS)
             ):
+                self.size_bytes += digest.size_bytes
                 present = digest
                 if snapshot.is_reforked:
                     present = snapshot.read_present(key, value, digest_inherited, DIGEST_LIMITS).result
                 if present != digest:
                     self.changed.append(key)
                 if snapshot.is_inherited and _may_change(key, value) and snapshot.is_kept(key):
-                    digest = present + digest
-                return bytes(digest)
+                    return bytes(present.value + digest.value)
+                return bytes(digest.value)
         except ForkFailed:
             if not is_harmless(value, snapshot.list_known(key), check_portable):  # otherwise, the keeper has ended
                 _undigestible.add((key, id(value)))

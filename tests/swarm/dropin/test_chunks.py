@@ -118,6 +118,8 @@ print(json.dumps([pickle.loads(*result.values()) for result in results]))
 OLDER_JOURNAL = """
 from swarm.dropin import recorder
 from swarm.dropin.resuming import records, runs
+select_hash = recorder.select_hash
+recorder.select_hash = lambda **_: select_hash(uses_blake3=False)
 compute_key, add_record = recorder._compute_key, runs.Journal.add
 recorder._compute_key = lambda *pieces: compute_key(*pieces[:-1])
 runs.Journal.add = lambda self, one: add_record(

@@ -1,6 +1,5 @@
 """Large pickles are hashed and uploaded in pieces, with the same digests as whole ones."""
 
-import hashlib
 import pickle
 import random
 import sys
@@ -12,15 +11,16 @@ import pytest
 
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.content.dropin_format import VOLATILE
-from swarm.dropin.encoding.pickling import digest_stable, dumps, remove_volatile
+from swarm.dropin.encoding.pickling import dumps, remove_volatile
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
+from swarm.dropin.pickles.digests import digest_exact, digest_stable
 
 MARK = VOLATILE.encode() + b"0a" * 16
 
 
 @pytest.mark.parametrize("data", [b"", b"plain", MARK, b"a" + MARK + MARK + b"b" + MARK[:-1], MARK + b"ff"])
 def test_a_fingerprint_omits_only_the_volatile_parts(data):
-    assert digest_stable(data) == hashlib.sha256(remove_volatile(data)).digest()
+    assert digest_stable(data) == digest_exact(remove_volatile(data))
 
 
 @pytest.mark.parametrize("extra_bytes", [1, LEAF_BYTES])

@@ -238,7 +238,16 @@ def test_the_command_imports_no_slow_module():
 
 def test_the_light_modules_import_only_a_few_packages():
     modules = list_imports(*LIGHT_MODULES)
-    assert list_packages(modules) <= {"attr", "attrs", "cachetools", "msgspec", "orjson", "swarm", "typing_extensions"}
+    assert list_packages(modules) <= {
+        "attr",
+        "attrs",
+        "blake3",
+        "cachetools",
+        "msgspec",
+        "orjson",
+        "swarm",
+        "typing_extensions",
+    }
     assert modules.isdisjoint({"email", "http", "importlib.metadata", "ssl", "tarfile"})
     assert modules.isdisjoint(
         {"swarm.api.profile", "swarm.code", "swarm.content.serialization", "swarm.model", "swarm.wire"}

@@ -1,0 +1,79 @@
+"""The digests of the arguments and globals, by which a later run recognises a call. Every call waits for these."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import pickle
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from blake3 import blake3
+
+from swarm.dropin.encoding.pickling import VOLATILE_PATTERN, DigestingPickler, has_volatile, remove_volatile
+from swarm.dropin.pickles.bulk import BulkPickler
+
+__all__: list[str] = []
+
+_MAX_DIGESTED_BYTES: Final = 10**9
+
+_hash: Final = SimpleNamespace(create=blake3)
+
+
+class Digest(NamedTuple):
+    """The digest of a pickle, and that pickle's size."""
+
+    value: bytes
+    size_bytes: int
+
+
+class _Digester(BulkPickler, DigestingPickler):
+    """The pickler of a global, which may have millions of objects."""
+
+    @functools.cached_property
+    def dispatch_table(self) -> dict[type, Any]:
+        return dict(DigestingPickler.dispatch_table)  # cloudpickle's ChainMap would run Python code for each
+
+
+def select_hash(*, uses_blake3: bool) -> None:
+    """Choose the hash function that the program's journal has. SHA-256 can take ten times as long."""
+    _hash.create = blake3 if uses_blake3 else hashlib.sha256
+
+
+def digest_exact(data: bytes) -> bytes:
+    return bytes(_hash.create(data).digest())
+
+
+def digest_stable(data: bytes) -> bytes:
+    """Return the digest of ``remove_volatile(data)``, without copying a pickle that may be large."""
+    digest = _hash.create()
+    view = memoryview(data)
+    start = 0
+    for match in VOLATILE_PATTERN.finditer(data) if has_volatile(data) else ():
+        digest.update(view[start : match.start()])
+        start = match.end()
+    digest.update(view[start:])
+    return bytes(digest.digest())
+
+
+def digest_inherited(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> Digest | None:
+    """Return a value's digest without keeping its pickle, or None if the value is too large or has no pickle."""
+    digest = _hash.create()
+    size_bytes = 0
+
+    def write(data: Any) -> None:
+        nonlocal size_bytes
+        piece = remove_volatile(data) if type(data) is bytes else pickle.PickleBuffer(data).raw()
+        size_bytes += len(piece)
+        if size_bytes > _MAX_DIGESTED_BYTES:
+            raise OverflowError
+        digest.update(piece)
+
+    try:
+        _Digester(known, inspect, SimpleNamespace(write=write)).dump(value)
+    except MemoryError:
+        raise
+    except Exception:  # noqa: BLE001 -- a __reduce__ method may raise anything
+        return None
+    return Digest(digest.digest(), size_bytes)
