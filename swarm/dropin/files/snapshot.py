@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from blake3 import blake3
 
 from swarm.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.content.cid import LEAF_BYTES, Link, raw_cid
@@ -41,8 +42,8 @@ __all__: list[str] = []
 _MIN_RUN_BYTES: Final = 32 * 1024
 _MAX_RUNS: Final = 2000
 _HEADER_BYTES: Final = 100
-#: It changes with the way in which runs are cut into leaves.
-_CACHE_FORMAT: Final = 2
+#: It changes with ``_Blocks``, and with the way in which runs are cut into leaves.
+_CACHE_FORMAT: Final = 3
 #: A file could change again within the resolution of its times, which is coarse if they are whole seconds.
 _FINE_TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000
@@ -52,10 +53,18 @@ _Run = list[tuple[str, Stamp]]
 Report = Callable[[str, int, int], None]
 
 
-class _Blocks(msgspec.Struct, array_like=True):
-    """A run's leaves with their sizes, and the decision on each file that needs a notice, by its index."""
+class _Leaf(msgspec.Struct, array_like=True):
+    """A block. Its checksum shows a change in a fraction of the time that its CID takes."""
 
-    leaves: list[tuple[Cid, int]]
+    cid: Cid
+    size_bytes: int
+    checksum: str
+
+
+class _Blocks(msgspec.Struct, array_like=True):
+    """A run's leaves, and the decision on each file that needs a notice, by its index."""
+
+    leaves: list[_Leaf]
     decisions: dict[int, Decision]
 
 
@@ -88,7 +97,7 @@ class Snapshot:
                 current[key] = blocks
             self._runs.append((run, blocks))
             self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
-            done_bytes += sum(size_bytes for _, size_bytes in blocks.leaves)
+            done_bytes += sum(leaf.size_bytes for leaf in blocks.leaves)
             report("Reading", done_bytes, total_bytes)
         check_size(done_bytes)
         if current != cached:
@@ -96,21 +105,21 @@ class Snapshot:
 
     def upload(self, client: Client, job: JobId, report: Report) -> ContentRef:
         """Send the blocks that the root lacks."""
-        leaves = [Link(*leaf) for _, blocks in self._runs for leaf in blocks.leaves]
+        leaves = [Link(leaf.cid, leaf.size_bytes) for _, blocks in self._runs for leaf in blocks.leaves]
         if not leaves:
             return client.upload_input(job, b"")
         return upload_leaves(client, job, leaves, self._read_missing, functools.partial(report, "Sending"))
 
     def _read_missing(self, missing: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
         for run, blocks in self._runs:
-            if missing.isdisjoint(cid for cid, _ in blocks.leaves):
+            if missing.isdisjoint(leaf.cid for leaf in blocks.leaves):
                 continue
-            for (cid, _), leaf in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
-                if cid in missing:
-                    if raw_cid(leaf) != cid:
+            for leaf, data in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
+                if leaf.cid in missing:
+                    if blake3(data).hexdigest() != leaf.checksum:
                         raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
-                    missing.remove(cid)
-                    yield cid, leaf
+                    missing.remove(leaf.cid)
+                    yield leaf.cid, data
 
 
 def check_size(size_bytes: int) -> None:
@@ -169,7 +178,8 @@ def _digest_run(run: _Run, known: Mapping[bytes, str]) -> str:
 
 def _read_blocks(run: _Run, decisions: Mapping[str, Decision]) -> _Blocks:
     by_index = {index: decisions[path] for index, (path, _) in enumerate(run) if path in decisions}
-    return _Blocks([(raw_cid(leaf), len(leaf)) for leaf in _read_leaves(run, by_index)], by_index)
+    leaves = [_Leaf(raw_cid(data), len(data), blake3(data).hexdigest()) for data in _read_leaves(run, by_index)]
+    return _Blocks(leaves, by_index)
 
 
 def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes]:
