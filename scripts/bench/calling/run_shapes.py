@@ -19,6 +19,11 @@ MEGABYTE = 10**6
 TABLE = b""
 
 
+class Row:
+    def __init__(self, number):
+        self.number = number
+
+
 def scale(count):
     return max(1, round(count * SCALE))
 
@@ -48,6 +53,11 @@ def nap(seconds):
 def make_data(_name):
     time.sleep(0.1)
     return os.urandom(MEGABYTE)
+
+
+def measure_data(data):
+    time.sleep(0.1)
+    return len(data)
 
 
 def read_file(path):
@@ -84,13 +94,19 @@ def run_stages():
         return pool.map(read_file, paths)
 
 
-def run_global():
+def run_global(pools=1):
     global TABLE  # noqa: PLW0603 -- the calls inherit it
     table = bytearray(scale(150) * MEGABYTE)
     generator = random.Random(SEED)
     for start in range(0, len(table), MEGABYTE):
         table[start : start + MEGABYTE] = generator.randbytes(MEGABYTE)
     TABLE = table
+    return [map_once(read_table, range(scale(80 / pools))) for _ in range(pools)]
+
+
+def run_objects():
+    global TABLE  # noqa: PLW0603 -- the calls inherit it
+    TABLE = [Row(SEED + number) for number in range(scale(500_000))]
     return map_once(read_table, range(scale(80)))
 
 
@@ -107,6 +123,9 @@ SHAPES = {
     "folder": lambda: map_once(read_file, [f"data/{number}" for number in range(scale(80))]),
     "stages": run_stages,
     "global": run_global,
+    "globals": lambda: run_global(pools=10),
+    "objects": run_objects,
+    "arguments": lambda: map_once(measure_data, [os.urandom(5 * MEGABYTE) for _ in range(scale(80))]),
 }
 
 if __name__ == "__main__":
