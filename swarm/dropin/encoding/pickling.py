@@ -21,7 +21,7 @@ import random
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from importlib.machinery import PathFinder
 from pathlib import Path
@@ -46,8 +46,6 @@ _CACHED_FUNCTION: Final = type(functools.cache(len))
 _CONSTANTS_INDEX: Final = 7
 _FILENAME_INDEX: Final = 10
 _FIRST_LINE_INDEX: Final = 13
-#: An earlier pickle of up to this size costs little if a first attempt pickles its objects again.
-_MAX_REPEATED_BYTES: Final = 8000
 _VOLATILE_BYTES: Final = VOLATILE.encode()
 VOLATILE_PATTERN: Final = re.compile(_VOLATILE_BYTES + rb"[0-9a-f]{32}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -275,60 +273,6 @@ def is_harmless(value: object, known: Mapping[str, object], inspect: Callable[[A
     return True
 
 
-class Pickled:
-    """A value's pickle. It refers to the objects that it shares with earlier ones, so that they keep their identity.
-
-    A reference is the position of an earlier pickle, and an index in its memo, or None for its whole value.
-    """
-
-    def __init__(
-        self,
-        value: object,
-        earlier: Sequence[Pickled],
-        known: Mapping[str, object],
-        inspect: Callable[[Any], None],
-        reduce_argument: Reducer | None = None,
-    ) -> None:
-        self._value: Final = value
-        self._reduce_argument: Final = reduce_argument
-        self._earlier: Final[Sequence[Pickled]] = earlier
-        # Looking up each object is slow, and few arguments share any with their function or with a small part.
-        has_large = any(len(one.data) > _MAX_REPEATED_BYTES for one in earlier[1:])
-        if not has_large:
-            self._dump(Pickler(known, inspect))
-        if has_large or any(map(self._overlaps, earlier)):
-            self._dump(_ReferringPickler(known, inspect, earlier))
-
-    @functools.cached_property
-    def references(self) -> dict[int, int | None]:
-        """The index of each object whose identity matters, by ID."""
-        memo = self._pickler.memo.copy()
-        found = {key: index for key, (index, one) in memo.items() if _has_identity(one)}
-        return found | {id(self._value): None}
-
-    def _overlaps(self, other: Pickled) -> bool:
-        return len(other.references) > 1 and not other.references.keys().isdisjoint(self._pickler.memo.copy())
-
-    def _dump(self, pickler: Pickler) -> None:
-        for other in self._earlier:
-            pickler._cells.update(other._pickler._cells)
-        pickler.reduce_argument = self._reduce_argument
-        self._pickler: Pickler = pickler
-        self.data = pickler.dumps(self._value)
-
-
-class _ReferringPickler(Pickler):
-    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None], earlier: Sequence[Pickled]) -> None:
-        self._references: Final = list(enumerate(one.references for one in earlier))
-        super().__init__(known, inspect)
-
-    def persistent_id(self, value: object) -> tuple[int, int | None] | None:
-        for position, references in self._references:
-            if id(value) in references:
-                return position, references[id(value)]
-        return None
-
-
 def reduce_for_multiprocessing(value: Any) -> Any:
     """Reduce an array with the default protocol, which up to Python 3.13 makes it writable and native in byte order.
 
@@ -352,12 +296,6 @@ def reduce_for_loky(value: Any) -> Any:
 
 def _is_numpy(value: object, name: str) -> bool:
     return (type(value).__module__, type(value).__name__) == ("numpy", name)
-
-
-def _has_identity(value: Any) -> bool:
-    if type(value) in (str, bytes, tuple):
-        return False
-    return not is_definition(value) or "<" in getattr(value, "__qualname__", "")
 
 
 def dumps(value: object) -> bytes:
@@ -403,16 +341,31 @@ def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
     return ".".join((first, *others)) if found is value else None
 
 
+def is_judged_by_class(value: Any) -> bool:
+    """Return whether ``Pickler`` treats all instances of a value's class alike. It sends some objects by name."""
+    kind = type(value)
+    if callable(value) or issubclass(kind, ModuleType) or definitions.is_named_type(value):
+        return False
+    if str(kind.__module__).startswith("mpmath."):
+        return False
+    return all(type(one) is not kind for one in _list_singletons().values())
+
+
+def _list_singletons() -> dict[str, object]:
+    return {
+        "os:environ": os.environ,
+        "sys:stdout": sys.stdout,
+        "sys:stderr": sys.stderr,
+        "random:_inst": random._inst,
+        "numpy.random.mtrand:_rand": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
+    }
+
+
 def _name_singleton(value: Any) -> str | None:
     """Return the name of an object of which each process must use its own."""
-    if value is os.environ:
-        return "os:environ"
-    if value is sys.stdout or value is sys.stderr:
-        return "sys:stdout" if value is sys.stdout else "sys:stderr"
-    if value is random._inst:
-        return "random:_inst"
-    if value is getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None):
-        return "numpy.random.mtrand:_rand"
+    for name, singleton in _list_singletons().items():
+        if value is singleton:
+            return name
     if type(value) is type and value.__module__.startswith("swarm.dropin."):  # a pool in a call is a standard one
         base = value.__bases__[-1]
         return f"{base.__module__}:{base.__qualname__}"

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-import functools
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any, Final
 
-from swarm.dropin.encoding.pickling import Pickler, is_definition
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.encoding.pickling import Pickler, is_judged_by_class
+from swarm.dropin.pickles.restrictions import may_be_shared
 
 __all__: list[str] = []
 
 
 class BulkPickler(Pickler):
-    """A pickler that examines only the first instance of each of the program's ordinary classes."""
+    """A pickler that examines only the first instance of an ordinary class. Its pickles are those of ``Pickler``."""
 
-    @functools.cached_property
-    def _ordinary(self) -> set[type]:
-        return set()
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None], file: object = None) -> None:
+        self._is_ordinary: Final[dict[type, bool]] = {}
+        super().__init__(known, inspect, file)
 
     def reducer_override(self, value: Any) -> Any:
         kind = type(value)
-        if kind in self._ordinary:
+        is_ordinary = self._is_ordinary.get(kind)
+        if is_ordinary:
             return NotImplemented
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented and is_own(kind.__module__) and not is_definition(value):
-            self._ordinary.add(kind)
+        if is_ordinary is None:
+            self._is_ordinary[kind] = (
+                reduced is NotImplemented and is_judged_by_class(value) and not may_be_shared(kind)
+            )
         return reduced

@@ -20,11 +20,12 @@ from cachetools import LRUCache
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.definitions import Reduced
-from swarm.dropin.encoding.pickling import MAIN, Pickled, has_volatile, is_definition
+from swarm.dropin.encoding.pickling import MAIN, has_volatile, is_definition
 from swarm.dropin.guest.shared_objects import is_mutable
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_exact, digest_stable
 from swarm.dropin.pickles.reducers import Reductions
+from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import State
@@ -193,8 +194,8 @@ class CallPickler:
             for value in _list_candidates((*args, *kwargs.values()), depth=2):
                 if count < MAX_PARTS and self._link(count, value, MIN_PART_BYTES):
                     count += 1
-            arguments = (args, kwargs)
-            while len(data := self._pickle(arguments, count).data) > MAX_INLINE_PART_BYTES:
+            arguments = (args, {**kwargs})
+            while len(data := self._pickle(arguments, count, unshared=arguments[1]).data) > MAX_INLINE_PART_BYTES:
                 self._link(count, arguments)
                 count += 1
         self.copied = _list_copied(earlier, self._chain[1:count]) if earlier else ()
@@ -213,8 +214,9 @@ class CallPickler:
         is_name = self._chain and is_definition(self._chain[0].value) and len(self._chain[0].pickled.references) == 1
         del self._chain[1 if is_name else 0 :]
 
-    def _pickle(self, value: object, count: int) -> Pickled:
-        return self._state.pickle_part(value, [link.pickled for link in self._chain[:count]], self.reductions.reduce)
+    def _pickle(self, value: object, count: int, *, unshared: object = None) -> Pickled:
+        earlier = [link.pickled for link in self._chain[:count]]
+        return self._state.pickle_part(value, earlier, self.reductions.reduce, unshared=unshared)
 
     def _link_shared(self, function: object) -> int:
         """Begin the chain with a function and the chunk's shared objects, and return the number of their parts."""

@@ -39,6 +39,14 @@ def check_portable(value: Any) -> None:
         raise NeedsThisMachine(reasons.OPEN_FILE)
 
 
+def may_be_shared(kind: type) -> bool:
+    """Return whether ``check_portable`` must examine each instance of a class, even after one has passed."""
+    array = getattr(sys.modules.get("numpy"), "ndarray", ())
+    if issubclass(kind, (array, memoryview, io.IOBase, socket.socket)):
+        return True
+    return any(str(base.__module__).startswith(("_ctypes", "torch")) for base in kind.__mro__)
+
+
 def is_own_file(value: Any) -> bool:
     """Return whether an object is a file or a socket, apart from the streams that every process has."""
     kind = type(value)

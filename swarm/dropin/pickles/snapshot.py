@@ -25,7 +25,6 @@ from swarm.dropin.encoding.definitions import is_named_type
 from swarm.dropin.encoding.pickling import (
     CLASS_IDS,
     MAIN,
-    Pickler,
     is_definition,
     is_filled_cache,
     is_harmless,
@@ -33,6 +32,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
+from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.functions.distributions import SITE_DIRECTORIES
@@ -95,7 +95,7 @@ class Snapshot:
         self.is_reforked = False
         self._values: Final[dict[int, object]] = {}
         self._known: Final[dict[str, object]] = {}
-        self._pickler: Final = Pickler(self._known, _adopt_id)
+        self._pickler: Final = BulkPickler(self._known, _adopt_id)
 
     def keep(self) -> Keeper:
         self.keeper = self.keeper or Keeper(self)

@@ -38,7 +38,6 @@ from swarm.dropin.encoding.definitions import Reduced, is_dispatcher, is_named_t
 from swarm.dropin.encoding.pickling import (
     MAIN,
     DescribingPickler,
-    Pickled,
     Pickler,
     find_main_name,
     is_definition,
@@ -47,7 +46,9 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, Limits
 from swarm.dropin.guest import layers
+from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
+from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
 from swarm.dropin.reasons import NeedsThisMachine
@@ -177,10 +178,12 @@ class State:
         self._defined: Final[set[str]] = set()
         self._pickler: Final = Pickler(self._unpicklable)
 
-    def pickle_part(self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None) -> Pickled:
+    def pickle_part(
+        self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None, *, unshared: object = None
+    ) -> Pickled:
         """Pickle a function or arguments, and note the globals that they use."""
         known = {} if self._copies_definitions else self._namespaces[MAIN]
-        return Pickled(value, earlier, known, self._inspect, reduce_argument)
+        return Pickled(value, earlier, known, self._inspect, reduce_argument, unshared=unshared)
 
     def add_called(self, function: Any) -> object:
         """Add a function to ``called``, and return its key."""
@@ -693,13 +696,17 @@ def _list_type_nodes(node: ast.AST) -> list[object]:
     return list(ast.iter_child_nodes(node))
 
 
+class _Describer(BulkPickler, DescribingPickler):
+    pass
+
+
 def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
-    return DescribingPickler(known, inspect).dumps(value)
+    return _Describer(known, inspect).dumps(value)
 
 
 def _pickle_initializer(value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
     function, args = value
-    return Pickler(known, inspect).dumps((functools.partial(function, *args), None))
+    return BulkPickler(known, inspect).dumps((functools.partial(function, *args), None))
 
 
 def _may_change(key: Global, value: object) -> bool:

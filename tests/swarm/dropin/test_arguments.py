@@ -6,10 +6,11 @@ import numpy as np
 import pytest
 from joblib.externals.loky.process_executor import TerminatedWorkerError
 
-from swarm.dropin.encoding.pickling import Pickled, reduce_for_loky, reduce_for_multiprocessing
+from swarm.dropin.encoding.pickling import reduce_for_loky, reduce_for_multiprocessing
 from swarm.dropin.encoding.results import pack_result
 from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.joblib_backend import _finish
+from swarm.dropin.pickles.references import Pickled
 from swarm.errors import TaskError, UnsupportedValue
 from swarm.pool.futures import CallFuture
 

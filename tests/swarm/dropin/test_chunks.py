@@ -13,10 +13,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from swarm.dropin.encoding.pickling import Pickled
 from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.guest.shared_objects import is_unchanged
 from swarm.dropin.pickles.parts import CallPickler, Parts
+from swarm.dropin.pickles.references import Pickled
 from tests.patience import TEST_TIMEOUT_S
 
 SWARM = [Path(sys.executable).with_name("swarm"), "python", "--local"]
@@ -137,8 +137,8 @@ def run(directory, *command):
 
 
 def create_pickler():
-    def pickle_part(value, earlier, reduce_argument):
-        return Pickled(value, earlier, {}, lambda _: None, reduce_argument)
+    def pickle_part(value, earlier, reduce_argument, **options):
+        return Pickled(value, earlier, {}, lambda _: None, reduce_argument, **options)
 
     return CallPickler(SimpleNamespace(add_called=id, pickle_part=pickle_part), Parts(), None, is_joblib=False)
 
