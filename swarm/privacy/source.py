@@ -6,7 +6,6 @@ import ast
 import contextlib
 import functools
 import inspect
-import linecache
 import textwrap
 from collections.abc import Mapping
 from types import CodeType, FunctionType
@@ -36,19 +35,12 @@ def describe_strings(values: Mapping[str, object]) -> bytes:
     return "".join(lines).encode()
 
 
-def _find_definition(code: CodeType) -> str:
-    """Return a function's source. ``inspect.getsource`` is the last resort, because it examines every loaded module."""
-    if lines := linecache.getlines(code.co_filename):
-        return "".join(inspect.getblock(lines[code.co_firstlineno - 1 :]))
-    return inspect.getsource(code)  # the script may be in an archive
-
-
 @functools.lru_cache(maxsize=1000)
 def _read_source(code: CodeType) -> bytes:
     """Return some code without its comments, which are not sent. A lambda's line may have anything else too."""
     if code.co_name == "<lambda>":
         return b""
     try:
-        return ast.unparse(ast.parse(textwrap.dedent(_find_definition(code)))).encode(errors="replace")
+        return ast.unparse(ast.parse(textwrap.dedent(inspect.getsource(code)))).encode(errors="replace")
     except Exception:  # noqa: BLE001 -- the source may be missing, or may have been edited into anything
         return b""
