@@ -134,6 +134,8 @@ class Recorder:
         self._position: int | None = None
         self.last_chunk = -1
         self._has_results = False
+        #: What seems to have changed for each function. Its calls may still match those under another one's definition.
+        self._differences: Final[dict[str, str | None]] = {}
         self._outputs: SharedOutputs | None = None
 
     @property
@@ -149,8 +151,8 @@ class Recorder:
         _program.generators.update(generators)
         definition = Defined(function, dependencies)
         self.runs.journal.add(definition)
-        if self.is_resumed and (difference := self.runs.find_difference(definition)):
-            explain(f"{difference} is not the same", function)
+        if self.is_resumed:
+            self._differences[function] = self.runs.find_difference(definition)
         return digest_value(sorted(dependencies.items()))
 
     def observe_files(self, tracker: Tracker, changed: Collection[str]) -> None:
@@ -175,6 +177,8 @@ class Recorder:
         self.last_chunk = call.chunk
         earlier = self._take_earlier(call, pieces) if self.is_resumed else None
         if earlier is None:
+            if difference := self._differences.pop(call.context.name, None):
+                explain(f"{difference} is not the same", call.context.name)
             call.id = next(self.runs.ids)
             return
         call.id = earlier.id

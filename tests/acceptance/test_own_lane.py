@@ -577,3 +577,19 @@ def test_the_last_item_of_a_large_global_decides_whether_calls_are_reused(user, 
         done = user.run(source, "--resume")
         assert done.stdout == f"{[10 + last, 20 + last]}\n"
         assert notice in " ".join(done.stderr.split())
+
+
+def test_calls_that_are_reused_in_another_order_are_not_said_to_run_again(user):
+    source = """
+        import math, multiprocessing
+        def double(number):
+            return 2 * number
+        for functions in ([double, {}], [math.ceil]):
+            with multiprocessing.Pool(2) as pool:
+                print(sorted(pool.apply(function, [1.5]) for function in functions))
+    """
+    user.run(source.format("math.floor, math.ceil"), "--resume")
+    done = user.run(source.format("math.ceil, math.floor"), "--resume")
+    assert done.stdout == "[1, 2, 3.0]\n[2]\n"
+    assert "4 of 4 calls" in done.stderr
+    assert "run again" not in done.stderr
