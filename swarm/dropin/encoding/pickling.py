@@ -341,8 +341,8 @@ def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
     return ".".join((first, *others)) if found is value else None
 
 
-def is_judged_by_class(value: Any) -> bool:
-    """Return whether ``Pickler`` treats all instances of a value's class alike. It sends some objects by name."""
+def are_instances_alike(value: Any) -> bool:
+    """Return whether ``Pickler`` treats all instances of a value's class alike. It names definitions and singletons."""
     kind = type(value)
     if callable(value) or issubclass(kind, ModuleType) or definitions.is_named_type(value):
         return False

@@ -54,7 +54,7 @@ Report = Callable[[str, int, int], None]
 
 
 class _Leaf(msgspec.Struct, array_like=True):
-    """A block. Its checksum shows a change in a fraction of the time that its CID takes."""
+    """A block, with a checksum that is faster to verify than its CID."""
 
     cid: Cid
     size_bytes: int

@@ -1,7 +1,7 @@
 """The messages in the pipe from which the own lane's processes take their tasks.
 
-A task has the pickles of its calls. ``Connection`` would need them joined into one string, and copying large arguments
-takes longer than sending them.
+A task usually has the pickles of its calls. ``Connection`` would need them joined into one string, and copying large
+arguments takes longer than sending them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import pickle
 import struct
 from multiprocessing.connection import Connection
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 
 __all__: list[str] = []
 
@@ -26,7 +26,13 @@ END: Final[Message] = [_HEADER.pack(0, 0)]
 def encode_task(number: int, task: object) -> Message:
     """Return a message that refers to the task's large strings of bytes, instead of copying them."""
     pieces: Message = []
-    pickle.Pickler(SimpleNamespace(write=pieces.append), pickle.HIGHEST_PROTOCOL).dump(task)
+
+    def write(piece: Any) -> None:
+        if type(piece) is not bytes:  # the program could change an array before it is sent
+            piece = bytes(pickle.PickleBuffer(piece).raw())
+        pieces.append(piece)
+
+    pickle.Pickler(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL).dump(task)
     pieces[0] = _HEADER.pack(number, sum(map(len, pieces))) + pieces[0]
     return pieces
 

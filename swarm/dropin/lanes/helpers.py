@@ -40,7 +40,7 @@ __all__: list[str] = []
 _RETRY_S: Final = 30.0
 #: Checking, sending and loading the globals takes about this many times as long as digesting them.
 _SENDING_FACTOR: Final = 30
-#: Their transfer takes further time. Arguments reach a host at about this rate.
+#: The approximate rate of their transfer to a host.
 _SENT_BYTES_PER_S: Final = 20_000_000
 #: The time between requests for a task that its worker may have started.
 _ASKING_S: Final = 0.5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from swarm.dropin.encoding.pickling import Pickler, is_judged_by_class
+from swarm.dropin.encoding.pickling import Pickler, are_instances_alike
 from swarm.dropin.pickles.restrictions import may_be_shared
 
 __all__: list[str] = []
@@ -26,6 +26,6 @@ class BulkPickler(Pickler):
         reduced = super().reducer_override(value)
         if is_ordinary is None:
             self._is_ordinary[kind] = (
-                reduced is NotImplemented and is_judged_by_class(value) and not may_be_shared(kind)
+                reduced is NotImplemented and are_instances_alike(value) and not may_be_shared(kind)
             )
         return reduced

@@ -1,8 +1,7 @@
-"""The digests of the arguments and globals, by which a later run recognises a call. Every call waits for these."""
+"""The digests of the arguments and globals, by which a later run recognises a call."""
 
 from __future__ import annotations
 
-import functools
 import hashlib
 import pickle
 from collections.abc import Callable, Mapping
@@ -31,9 +30,9 @@ class Digest(NamedTuple):
 class _Digester(BulkPickler, DigestingPickler):
     """The pickler of a global, which may have millions of objects."""
 
-    @functools.cached_property
+    @property
     def dispatch_table(self) -> dict[type, Any]:
-        return dict(DigestingPickler.dispatch_table)  # cloudpickle's ChainMap would run Python code for each
+        return dict(DigestingPickler.dispatch_table)  # cloudpickle's ChainMap would run Python code for each object
 
 
 def select_hash(*, uses_blake3: bool) -> None:

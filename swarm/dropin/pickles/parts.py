@@ -194,7 +194,7 @@ class CallPickler:
             for value in _list_candidates((*args, *kwargs.values()), depth=2):
                 if count < MAX_PARTS and self._link(count, value, MIN_PART_BYTES):
                     count += 1
-            arguments = (args, {**kwargs})
+            arguments = (args, {**kwargs})  # no part can have this copy
             while len(data := self._pickle(arguments, count, unshared=arguments[1]).data) > MAX_INLINE_PART_BYTES:
                 self._link(count, arguments)
                 count += 1

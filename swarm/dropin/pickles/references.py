@@ -65,7 +65,7 @@ class Pickled:
 
 
 class _ReferringPickler(BulkPickler):
-    """A pickler that lists an earlier pickle's objects only if it must. That takes longer than pickling them did."""
+    """A pickler that indexes the objects of earlier pickles lazily, because indexing is slower than pickling."""
 
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None], earlier: Sequence[Pickled], unshared: object

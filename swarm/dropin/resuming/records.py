@@ -120,7 +120,7 @@ class Started(_Record, frozen=True):
     pause_ns: tuple[int, int] = (0, 0)
     #: It compares the objects that a chunk shares. Versions up to 0.5.0 did not.
     checks_chunks: bool = False
-    #: Otherwise, it digests arguments and globals with SHA-256, as versions up to 0.5.0 did.
+    #: It hashes arguments and globals with BLAKE3. Versions up to 0.5.0 used SHA-256.
     uses_blake3: bool = False
 
 

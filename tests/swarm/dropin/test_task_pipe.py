@@ -5,6 +5,7 @@ import pickle
 import random
 from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
 import pytest
 
 from swarm.dropin.guest.task_pipe import END, encode_task, read_task, write_message
@@ -31,6 +32,17 @@ def test_tasks_that_exceed_the_pipe_arrive_unchanged(pipe):
 def test_a_large_pickle_is_not_copied():
     data = bytes(1_000_000)
     assert any(piece is data for piece in encode_task(1, [data]))
+
+
+def test_an_array_arrives_as_it_was_submitted(pipe):
+    reader, writer = pipe
+    array = np.ones((300, 200), order="F")
+    message = encode_task(1, array)
+    array[:] = 0
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(write_message, writer, message)
+        _, data = read_task(reader)
+    assert pickle.loads(data).sum() == 60_000  # noqa: S301
 
 
 def test_half_a_task_from_a_killed_program_is_not_run(pipe):
