@@ -346,3 +346,30 @@ def test_calls_in_place_have_the_programs_variables_and_run_once(caller):
         "element import first import second crash",
     ], done.stderr
     assert "may differ" not in done.stderr
+
+
+INHERITED = """
+import math, multiprocessing, joblib, tables
+WORDS = set(map(str, range(200)))
+ROWS = [1.0, math.nan]
+given = None
+def start(*values):
+    global given
+    given = [list(values[0]), math.nan in values[1]]
+def describe(_):
+    return list(WORDS), math.nan in ROWS, list(tables.NUMBERS), given
+if __name__ == "__main__":
+    for method in ("fork", "spawn"):
+        with multiprocessing.get_context(method).Pool(2, start, (WORDS, ROWS)) as pool:
+            print(pool.map(describe, [0]))
+    print(joblib.Parallel(2)([joblib.delayed(describe)(0)]))
+"""
+
+
+def test_sets_and_nans_in_globals_are_as_in_the_standard_pools(caller):
+    caller.variables["PYTHONHASHSEED"] = "1"
+    files = {"inherited.py": INHERITED, "tables.py": "NUMBERS = frozenset([7, 15])"}
+    expected = run(caller, "inherited.py", files=files, launcher=[sys.executable])
+    done = run(caller, "--on", HERE, "--no-local", "inherited.py")
+    assert "3 calls ran on" in done.stderr
+    assert done.stdout == expected.stdout

@@ -126,6 +126,28 @@ def test_pool_returns_values_files_and_errors(caller, tmp_path):
     assert done.stdout == "Quote(price=Decimal('6.20'), currency='EUR')\nASSAM\n('mate',)\n"
 
 
+INHERITED = """
+import math, numpy, swarm
+SETS = [set([7, 15]), frozenset([7, 15])]
+ROWS = [math.nan, numpy.nan]  # the call does not use NumPy, so the worker lacks it
+def describe():
+    return [*map(list, SETS)], math.nan in ROWS, ROWS
+with swarm.ProcessPoolExecutor(2, with_local=False) as pool:
+    print(*pool.submit(describe).result())
+"""
+
+
+@pytest.mark.parametrize("caller", ["oldest worker"], indirect=True)
+def test_an_old_worker_keeps_the_order_of_sets_and_the_identity_of_nans(caller, tmp_path):
+    (tmp_path / "inherited.py").write_text(INHERITED)
+    earlier = caller.list_completed()
+
+    done = caller.run(tmp_path, sys.executable, "inherited.py")
+
+    assert done.stdout == "[[15, 7], [15, 7]] True [nan, nan]\n"
+    assert caller.list_completed() > earlier, done.stderr
+
+
 SHARING = """
 import functools, multiprocessing, os, socket, sys, time
 @functools.cache

@@ -14,7 +14,7 @@ __all__: list[str] = []
 class BulkPickler(Pickler):
     """A pickler that examines only the first instance of an ordinary class. Its pickles are those of ``Pickler``."""
 
-    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None], file: object = None) -> None:
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None, file: object = None) -> None:
         self._is_ordinary: Final[dict[type, bool]] = {}
         super().__init__(known, inspect, file)
 

@@ -32,7 +32,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
-from swarm.dropin.pickles.bulk import BulkPickler
+from swarm.dropin.pickles.inherited import InheritedPickler
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.functions.distributions import SITE_DIRECTORIES
@@ -80,11 +80,13 @@ class Snapshot:
     Attributes:
         initializer: The pool's initializer and its arguments, if it has one.
         filled_caches: The IDs of the globals that have cached results.
+        is_main_pickled: See ``InheritedPickler``.
         is_inherited: The keeper has the values that the own lane's forks have.
         is_reforked: The pool replaces its processes, so later ones inherit later values.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_main_pickled: bool) -> None:
+        self.is_main_pickled: Final = is_main_pickled
         self.namespaces: Final = {name: _copy_globals(name) for name in _list_own_modules()}
         self.filled_caches: Final = {
             id(one) for names in self.namespaces.values() for one in filter(is_filled_cache, names.values())
@@ -95,7 +97,7 @@ class Snapshot:
         self.is_reforked = False
         self._values: Final[dict[int, object]] = {}
         self._known: Final[dict[str, object]] = {}
-        self._pickler: Final = BulkPickler(self._known, _adopt_id)
+        self._pickler: Final = InheritedPickler(self._known, _adopt_id, is_main_pickled=is_main_pickled)
 
     def keep(self) -> Keeper:
         self.keeper = self.keeper or Keeper(self)

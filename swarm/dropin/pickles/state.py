@@ -48,6 +48,7 @@ from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, 
 from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
+from swarm.dropin.pickles.inherited import InheritedPickler
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
@@ -91,7 +92,7 @@ class State:
 
     Args:
         check: Gets each pickle with a description, and raises an exception if it must not be sent.
-        has_options: Processes also get the options of libraries.
+        has_options: Processes also get the options of libraries. Otherwise, they are loky's.
         origin: An earlier state, whose bindings this one gets instead of the present ones. See ``follow``.
         copies_definitions: Calls have copies of the main module's functions and classes, as they are at that time.
         uses_keeper: Layers come from the snapshot's keeper, if it has one.
@@ -124,7 +125,9 @@ class State:
         uses_keeper: bool = False,
         is_late: bool = False,
     ) -> None:
-        self.snapshot: Final[Snapshot] = Snapshot() if origin is None else origin.snapshot
+        self.snapshot: Final[Snapshot] = (
+            Snapshot(is_main_pickled=not has_options) if origin is None else origin.snapshot
+        )
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
@@ -176,7 +179,7 @@ class State:
         self._unpicklable: Final[dict[str, object]] = {}
         #: The names that those statements bind.
         self._defined: Final[set[str]] = set()
-        self._pickler: Final = Pickler(self._unpicklable)
+        self._pickler: Final = InheritedPickler(self._unpicklable, is_main_pickled=self.snapshot.is_main_pickled)
 
     def pickle_part(
         self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None, *, unshared: object = None
@@ -251,7 +254,8 @@ class State:
 
     def pickle_initializer(self) -> bytes:
         """Return the part that calls the initializer. The errors of the pickler pass through."""
-        data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, _pickle_initializer)
+        form = functools.partial(_pickle_initializer, InheritedPickler if self.snapshot.is_inherited else BulkPickler)
+        data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, form)
         self._search_branch = None
         return data
 
@@ -704,9 +708,11 @@ def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any
     return _Describer(known, inspect).dumps(value)
 
 
-def _pickle_initializer(value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
+def _pickle_initializer(
+    pickler: type[BulkPickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
+) -> bytes:
     function, args = value
-    return BulkPickler(known, inspect).dumps((functools.partial(function, *args), None))
+    return pickler(known, inspect).dumps((functools.partial(function, *args), None))
 
 
 def _may_change(key: Global, value: object) -> bool:

@@ -1,0 +1,54 @@
+"""A worker's copy of a global has the order of its sets, and the identity of its NaNs."""
+
+import math
+import pickle
+import random
+
+import numpy as np
+import pytest
+
+from swarm.dropin.pickles.inherited import InheritedPickler
+
+
+class Node:
+    def __hash__(self):
+        return 7
+
+
+def copy(value):
+    data = InheritedPickler({}).dumps((len, value))
+    assert b"swarm.dropin.pickles" not in data  # workers of earlier releases could not load that
+    return pickle.loads(data)[1]  # noqa: S301
+
+
+@pytest.mark.parametrize("convert", [int, float, str, lambda number: (-number,)], ids=["int", "float", "str", "tuple"])
+def test_sets_keep_their_order_whatever_their_history(convert):
+    generator = random.Random(1)
+    sets = []
+    for count in (*range(90), 3000):
+        items = [convert(generator.randrange(5 * count)) for _ in range(count)]
+        thinned = set(items)
+        for item in items[: generator.randrange(count + 1)]:
+            thinned.discard(item)
+        sets += [set(items), frozenset(items), frozenset(set(items)), thinned, thinned | set(items[::3])]
+    for old, new in zip(sets, copy(sets), strict=True):
+        assert (type(new), list(new), list(new - {0})) == (type(old), list(old), list(old - {0}))
+        assert all(member in new for member in old)
+        assert hash(frozenset(new)) == hash(frozenset(old))
+
+
+@pytest.mark.parametrize("kind", [set, frozenset])
+def test_members_that_refer_to_their_set_share_its_copy(kind):
+    nodes = kind(dict.fromkeys(Node() for _ in range(6)))
+    for node in nodes:
+        node.others = nodes
+    new = copy(nodes)
+    assert len(new) == 6
+    assert all(node.others is new and node in new for node in new)
+
+
+def test_nans_keep_their_identity_across_the_frames_of_a_pickle():
+    own = float("nan")
+    values = copy([np.nan, math.nan, own, float("nan"), 1.5] * 10_000)
+    assert [values.count(one) for one in (np.nan, math.nan, *values[2:5])] == [10_000] * 5
+    assert math.isnan(values[2])
