@@ -126,6 +126,8 @@ class Pickler(_Base):  # type: ignore[misc]
 
     reduce_argument: Reducer | None = None
     _adds_slots = True
+    #: A fingerprint must not depend on the order of the sets in some code.
+    _sorts_constants = True
 
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
@@ -203,7 +205,8 @@ class Pickler(_Base):  # type: ignore[misc]
             args = list(args)
             args[_FILENAME_INDEX] = value.co_filename.replace("/./", "/")  # as after "python ./script.py"
             args[_FIRST_LINE_INDEX] = Reduced(_read_line, (f"{VOLATILE}{value.co_firstlineno:032}",))
-            args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
+            if self._sorts_constants:
+                args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
             return build, tuple(args)
         reduced = (self.reduce_argument and self.reduce_argument(value)) or super().reducer_override(value)
         match reduced:

@@ -68,6 +68,7 @@ class InheritedPickler(BulkPickler):
     def dump(self, step: Any) -> None:
         function, args = step
         self._is_inherited = not (self._is_main_pickled and function is set_global and args[0] == MAIN)
+        self._sorts_constants = function is not set_global
         super().dump(step)
 
     def clear_memo(self) -> None:

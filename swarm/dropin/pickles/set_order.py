@@ -77,9 +77,13 @@ def _fill(target: set[object], table: _Table) -> None:
 def _freeze(fill: Callable[[set[object], _Table], None], table: _Table) -> object:
     """Build a set, and change its class. Both classes have the same fields, but ``frozenset()`` would move members."""
     import ctypes
+    from sys import intern
 
+    size, items, slots, removed = table
+    # A code object rebuilds a constant whose strings are not interned.
+    items = [intern(item) if type(item) is str else item for item in items]
     members: set[object] = set()
-    fill(members, table)
+    fill(members, (size, items, slots, removed))
     class_address = id(members) + object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p)
     ctypes.c_void_p.from_address(class_address).value = id(frozenset)
     return members

@@ -95,6 +95,7 @@ class Snapshot:
         self.keeper: Keeper | None = None
         self.is_inherited = False
         self.is_reforked = False
+        self._recursion_limit: Final = min(sys.getrecursionlimit(), 10**6)
         self._values: Final[dict[int, object]] = {}
         self._known: Final[dict[str, object]] = {}
         self._pickler: Final = InheritedPickler(self._known, _adopt_id, is_main_pickled=is_main_pickled)
@@ -166,6 +167,7 @@ class Snapshot:
         """Return the steps that assign some globals, between others. One branch does this for all layers of a state."""
         _class_ids.update(class_ids)
         self._known.update((name, self.namespaces[MAIN].get(name)) for name in known)
+        sys.setrecursionlimit(2 * self._recursion_limit)  # the table of a set adds levels to the first, ordinary pickle
         return self._pickler.dumps_all([(set_global, (*key, self._get(key))) for key in keys], prefix, suffix)
 
     def _read_harmless(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading | None:

@@ -179,7 +179,9 @@ class State:
         self._unpicklable: Final[dict[str, object]] = {}
         #: The names that those statements bind.
         self._defined: Final[set[str]] = set()
-        self._pickler: Final = InheritedPickler(self._unpicklable, is_main_pickled=self.snapshot.is_main_pickled)
+        self._pickler = Pickler(self._unpicklable)  # beside a keeper, it serves only the fingerprint of the script
+        if not self._uses_keeper:
+            self._pickler = InheritedPickler(self._unpicklable, is_main_pickled=self.snapshot.is_main_pickled)
 
     def pickle_part(
         self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None, *, unshared: object = None
