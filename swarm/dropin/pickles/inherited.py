@@ -7,18 +7,22 @@ therefore the replacement itself with a marker, and the opcodes from that marker
 
 from __future__ import annotations
 
+import io
 import math
 import os
 import pickle
+import struct
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from typing import Any, Final
 
+from swarm.content.dropin_format import VOLATILE
+from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.bulk import BulkPickler
-from swarm.dropin.pickles.set_order import needs_table, reduce_set
+from swarm.dropin.pickles.set_order import reduce_set
 
 __all__: list[str] = []
 
@@ -30,32 +34,35 @@ _END_OF_ID: Final = pickle.LONG1 + bytes([12]) + _MARKER_BYTES + pickle.TUPLE2 +
 _PADDING: Final = pickle.LONG1 + bytes([13]) + bytes(13) + pickle.MEMOIZE + pickle.POP
 #: A worker has NumPy only if calls use it.
 _FIND_NAN: Final = "__import__(name).nan if name in sys.modules or finder.find_spec(name) else float('nan')"
+#: The program's own NaNs in a worker's process, by their addresses in the program and their bits.
+_SHARED_NANS: Final = Reduced(eval, ("vars(__import__('sys')).setdefault('_swarm_nans', {})", {}))
 
 
 class _Replacement:
     """The reduction of a value. It keeps that alive, so that its ID stays unique."""
 
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: object, reduction: tuple[object, ...]) -> None:
         self.value: Final = value
-        self.reduction: Final = _reduce_nan(value) if type(value) is float else reduce_set(value)
+        self.reduction: Final = reduction
 
 
-class InheritedPickler(BulkPickler):
+class _StepPickler(BulkPickler):
+    def dump(self, step: Any) -> None:
+        self._sorts_constants = step[0] is not set_global
+        super().dump(step)
+
+
+class InheritedPickler(_StepPickler):
     """A pickler of a layer's steps, or of an initializer.
 
     Args:
-        is_main_pickled: The standard pool pickles the main module's globals too, as loky does.
+        shares_nans: A NaN is one object in the pickles of all such picklers, although each has its own memo.
     """
 
     def __init__(
-        self,
-        known: Mapping[str, object],
-        inspect: Callable[[Any], None] | None = None,
-        *,
-        is_main_pickled: bool = False,
+        self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, *, shares_nans: bool = False
     ) -> None:
-        self._is_main_pickled: Final = is_main_pickled
-        self._is_inherited = True
+        self._shares_nans: Final = shares_nans
         self._replacements: Final[dict[int, _Replacement]] = {}
         #: The sets that need none, by their IDs. Many objects may refer to one.
         self._ordinary_sets: Final[dict[int, object]] = {}
@@ -65,36 +72,59 @@ class InheritedPickler(BulkPickler):
         data = super().dumps_all(values, prefix, suffix)
         return data.replace(_END_OF_ID, _PADDING) if self._replacements else data
 
-    def dump(self, step: Any) -> None:
-        function, args = step
-        self._is_inherited = not (self._is_main_pickled and function is set_global and args[0] == MAIN)
-        self._sorts_constants = function is not set_global
-        super().dump(step)
-
-    def clear_memo(self) -> None:
-        super().clear_memo()
-        self._is_ordinary.clear()
-        self._ordinary_sets.clear()
-        self._replacements.clear()
-
     def persistent_id(self, value: Any) -> tuple[_Replacement, int] | None:
         kind = type(value)
         may_differ = kind is set or kind is frozenset or (kind is float and math.isnan(value))
-        if not (may_differ and self._is_inherited) or id(value) in self._ordinary_sets:
+        if not may_differ or id(value) in self._ordinary_sets:
             return None
         if id(value) not in self._replacements:
-            if kind is not float and not needs_table(value):
+            reduction = self._reduce_nan(value) if kind is float else reduce_set(value)
+            if reduction is None:
                 self._ordinary_sets[id(value)] = value
                 return None
-            self._replacements[id(value)] = _Replacement(value)
+            self._replacements[id(value)] = _Replacement(value, reduction)
         return self._replacements[id(value)], _MARKER
 
     def reducer_override(self, value: Any) -> Any:
-        return value.reduction if type(value) is _Replacement else super().reducer_override(value)
+        kind = type(value)
+        if kind is _Replacement:
+            return value.reduction
+        reduced = super().reducer_override(value)
+        if reduced is NotImplemented and issubclass(kind, (set, frozenset)) and kind not in self.dispatch_table:
+            return reduce_set(value) or NotImplemented
+        return reduced
+
+    def _reduce_nan(self, value: float) -> tuple[object, ...]:
+        for module in ("math", "numpy"):
+            if value is getattr(sys.modules.get(module), "nan", None):
+                return eval, (_FIND_NAN, {"name": module, "finder": PathFinder, "sys": sys})
+        copy = Reduced(pickle.loads, (pickle.dumps(value),))
+        if not self._shares_nans:
+            return tuple(copy)
+        return dict.setdefault, (_SHARED_NANS, VOLATILE + struct.pack("Qd", id(value), value).hex(), copy)
 
 
-def _reduce_nan(value: float) -> tuple[object, ...]:
-    for module in ("math", "numpy"):
-        if value is getattr(sys.modules.get(module), "nan", None):
-            return eval, (_FIND_NAN, {"name": module, "finder": PathFinder, "sys": sys})
-    return pickle.loads, (pickle.dumps(value),)
+class LokyPickler(_StepPickler):
+    """A pickler of layers for loky, whose processes unpickle the main module's globals, but import the others.
+
+    The two kinds share no objects. Imported globals therefore have their own memo, in a second unpickler.
+    """
+
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
+        self._imported: Final = InheritedPickler(known, inspect)
+        self._file: Final = Reduced(io.BytesIO, ())
+        self._unpickler: Final = Reduced(pickle.Unpickler, (self._file,))
+        super().__init__(known, inspect)
+
+    def dump(self, step: Any) -> None:
+        function, args = step
+        if function is not set_global or args[0] == MAIN:
+            super().dump(step)
+            return
+        data = self._imported.dumps(step)
+        super().dump((id, (self._unpickler,)))  # this adds it and its file to the memo
+        self.fast = True  # the memo must not keep the data
+        super().dump((io.BytesIO.__init__, (self._file, data)))
+        super().dump(Reduced(pickle.Unpickler.load, (self._unpickler,)))
+        super().dump((io.BytesIO.__init__, (self._file, b"")))
+        self.fast = False

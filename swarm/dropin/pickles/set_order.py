@@ -15,48 +15,82 @@ from typing import Any, Final
 
 __all__: list[str] = []
 
-#: The first fields of CPython's ``PySetObject``: the numbers of used slots and of members, the mask and the table.
-_FIELDS: Final = struct.Struct("nnnP")
+_WORD_BYTES: Final = struct.calcsize("P")
+#: Offsets in CPython's ``PySetObject``. The finger is the slot at which ``pop()`` starts.
+_MASK_OFFSET: Final = object.__basicsize__ + 2 * _WORD_BYTES
+_TABLE_OFFSET: Final = object.__basicsize__ + 3 * _WORD_BYTES
+_FINGER_OFFSET: Final = object.__basicsize__ + 5 * _WORD_BYTES
 #: A slot has a key and its hash.
 _SLOT: Final = struct.Struct("Pn")
 _REMOVED_HASH: Final = -1
 
-#: The number of slots, the members, their slots, and the slots of removed members.
-_Table = tuple[int, Sequence[object], Sequence[int], Sequence[int]]
+#: The number of slots, the members, their slots, the slots of removed members, and the finger.
+_Table = tuple[int, Sequence[object], Sequence[int], Sequence[int], int]
 
 
-def needs_table(members: set[Any] | frozenset[Any]) -> bool:
-    """Return whether a set has an order that can be kept, but that its standard pickle would lose."""
+def reduce_set(value: set[Any] | frozenset[Any]) -> tuple[object, ...] | None:
+    """Reduce a set, or return None if its standard pickle keeps its order, or if no pickle can."""
+    kind: Any = type(value)
+    if kind.__reduce__ not in (set.__reduce__, frozenset.__reduce__) or kind.__reduce_ex__ is not object.__reduce_ex__:
+        return None
+    members = tuple(list(value))  # noqa: C414 -- tuple() may collect garbage, and so switch threads, while it iterates
+    if not _needs_table(value, members) or (table := _read_table(value, members)) is None:
+        return None
+    if kind is set:
+        return set, (), table, None, None, _FILL  # a member may refer to the set
+    return _BUILD, (kind, _FILL, table), value.__getstate__()
+
+
+def _needs_table(value: object, members: tuple[object, ...]) -> bool:
     kinds: set[Any] = set(map(type, members))
     if all(kind.__hash__ is object.__hash__ for kind in kinds):
-        return False  # it depends on addresses, and so differs in each run too
-    copy = set(iter(members))
-    return sys.getsizeof(copy) != sys.getsizeof(members) or not all(map(operator.is_, copy, members))
+        return False  # the order depends on addresses, and so differs in each run too
+    if type(value) not in (set, frozenset) or _view_field(value, _FINGER_OFFSET).value:
+        return True
+    copy = set(members)
+    return sys.getsizeof(copy) != sys.getsizeof(value) or not all(map(operator.is_, copy, members))
 
 
-def reduce_set(members: set[Any] | frozenset[Any]) -> tuple[object, ...]:
-    if type(members) is frozenset:
-        return _FREEZE, (_FILL, _read_table(members))
-    return set, (), _read_table(members), None, None, _FILL  # a member may refer to the set
-
-
-def _read_table(members: set[Any] | frozenset[Any]) -> _Table:
+def _view_field(value: object, offset: int) -> Any:
     import ctypes  # few programs need it
 
-    _, _, mask, address = _FIELDS.unpack(ctypes.string_at(id(members) + object.__basicsize__, _FIELDS.size))
-    slots = []
+    return ctypes.c_ssize_t.from_address(id(value) + offset)
+
+
+def _copy_slots(value: object) -> bytes:
+    """Return the memory of a set's table, or nothing if another thread has just changed its size.
+
+    A resize frees the table, so one call of ``next()`` checks the size, follows the pointer and copies. It holds the
+    GIL throughout, because it runs no bytecode or audit hook, and allocates nothing that starts a garbage collection.
+    """
+    import ctypes
+
+    table = ctypes.POINTER(ctypes.c_char).from_address(id(value) + _TABLE_OFFSET)
+    mask = _view_field(value, _MASK_OFFSET)
+    expected = mask.value
+    spans = {expected: slice((expected + 1) * _SLOT.size)}
+    checked_span = map(spans.get, map(getattr, [mask], ["value"]), [slice(0)])
+    return bytes(next(map(operator.getitem, [table], checked_span)))
+
+
+def _read_table(value: object, members: tuple[object, ...]) -> _Table | None:
+    """Return a set's table, or None if it no longer has these members. In a cycle, a list would still be incomplete."""
+    data = _copy_slots(value)
+    keys = {}
     removed = []
-    for slot, (key, key_hash) in enumerate(_SLOT.iter_unpack(ctypes.string_at(address, (mask + 1) * _SLOT.size))):
+    for slot, (key, key_hash) in enumerate(_SLOT.iter_unpack(data)):
         if key_hash == _REMOVED_HASH:
             removed.append(slot)
         elif key:
-            slots.append(slot)
-    return mask + 1, tuple(members), slots, removed  # in a cycle, a list would still be incomplete
+            keys[slot] = key
+    if list(keys.values()) != list(map(id, members)):
+        return None
+    return len(data) // _SLOT.size, members, list(keys), removed, _view_field(value, _FINGER_OFFSET).value
 
 
 def _fill(target: set[object], table: _Table) -> None:
     """Reserve the slots with numbers, which are their own hashes. Each member then takes the only free one."""
-    size, members, slots, removed = table
+    size, members, slots, removed, finger = table
     taken = {hash(member) // size for member in members}
     base = size * next(block for block in range(len(taken) + 1) if block not in taken)  # no member equals a number
     numbers = dict.fromkeys(base + slot for slot in (*slots, *removed))
@@ -72,23 +106,32 @@ def _fill(target: set[object], table: _Table) -> None:
         target.add(member)
     for number in numbers:  # difference_update() may rebuild the table
         target.discard(number)
+    if finger:
+        import ctypes
+
+        fields = (ctypes.c_ssize_t * 6).from_address(id(target) + object.__basicsize__)
+        fields[-1] = finger  # the worker's words may have another size than those of _FINGER_OFFSET
 
 
-def _freeze(fill: Callable[[set[object], _Table], None], table: _Table) -> object:
-    """Build a set, and change its class. Both classes have the same fields, but ``frozenset()`` would move members."""
+def _build(kind: type[Any], fill: Callable[[set[object], _Table], None], table: _Table) -> object:
+    """Create a frozen set or an instance of a subclass, and refill it as a plain set, which has the same fields."""
     import ctypes
     from sys import intern
 
-    size, items, slots, removed = table
     # A code object rebuilds a constant whose strings are not interned.
-    items = [intern(item) if type(item) is str else item for item in items]
-    members: set[object] = set()
-    fill(members, (size, items, slots, removed))
-    class_address = id(members) + object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p)
-    ctypes.c_void_p.from_address(class_address).value = id(frozenset)
-    return members
+    members = [intern(member) if type(member) is str else member for member in table[1]]
+    target = kind(list(members))
+    class_field = ctypes.c_void_p.from_address(id(target) + object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p))
+    if type(target) is kind:  # __new__() may return anything
+        try:
+            class_field.value = id(set)
+            target.clear()
+            fill(target, (table[0], members, *table[2:]))
+        finally:
+            class_field.value = id(kind)
+    return target
 
 
 # Workers of earlier releases lack this module. These copies are sent with their code, and have no globals.
 _FILL: Final = FunctionType(_fill.__code__, {"__name__": "builtins"})
-_FREEZE: Final = FunctionType(_freeze.__code__, {"__name__": "builtins"})
+_BUILD: Final = FunctionType(_build.__code__, {"__name__": "builtins"})

@@ -25,6 +25,7 @@ from swarm.dropin.encoding.definitions import is_named_type
 from swarm.dropin.encoding.pickling import (
     CLASS_IDS,
     MAIN,
+    Pickler,
     is_definition,
     is_filled_cache,
     is_harmless,
@@ -32,7 +33,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
-from swarm.dropin.pickles.inherited import InheritedPickler
+from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.functions.distributions import SITE_DIRECTORIES
@@ -80,7 +81,7 @@ class Snapshot:
     Attributes:
         initializer: The pool's initializer and its arguments, if it has one.
         filled_caches: The IDs of the globals that have cached results.
-        is_main_pickled: See ``InheritedPickler``.
+        is_main_pickled: See ``LokyPickler``.
         is_inherited: The keeper has the values that the own lane's forks have.
         is_reforked: The pool replaces its processes, so later ones inherit later values.
     """
@@ -98,7 +99,13 @@ class Snapshot:
         self._recursion_limit: Final = min(sys.getrecursionlimit(), 10**6)
         self._values: Final[dict[int, object]] = {}
         self._known: Final[dict[str, object]] = {}
-        self._pickler: Final = InheritedPickler(self._known, _adopt_id, is_main_pickled=is_main_pickled)
+        self._pickler: Pickler | None = None
+
+    def create_pickler(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> Pickler:
+        """Return a pickler for the values that the pool's processes start with."""
+        if self.is_main_pickled:
+            return LokyPickler(known, inspect)
+        return InheritedPickler(known, inspect, shares_nans=self.initializer is not None)
 
     def keep(self) -> Keeper:
         self.keeper = self.keeper or Keeper(self)
@@ -168,6 +175,7 @@ class Snapshot:
         _class_ids.update(class_ids)
         self._known.update((name, self.namespaces[MAIN].get(name)) for name in known)
         sys.setrecursionlimit(2 * self._recursion_limit)  # the table of a set adds levels to the first, ordinary pickle
+        self._pickler = self._pickler or self.create_pickler(self._known, _adopt_id)
         return self._pickler.dumps_all([(set_global, (*key, self._get(key))) for key in keys], prefix, suffix)
 
     def _read_harmless(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading | None:

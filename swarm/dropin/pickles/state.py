@@ -75,6 +75,8 @@ _ANNOTATION_READERS: Final = frozenset({"get_type_hints", "get_annotations", "Ty
 _CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
 _SCRIPT: Final = "the top level of the script"
 
+_Step = tuple[Callable[..., object], tuple[object, ...]]
+
 #: The globals whose digest has ended a fork, with their values' IDs. Each pool would otherwise wait for that again.
 _undigestible: Final[set[tuple[Global, int]]] = set()
 
@@ -153,7 +155,7 @@ class State:
         #: The keeper's branches for the present search, and for all layers. A branch exits when it is dropped.
         self._search_branch: Fork | None = None
         self._layer_branch: Fork | None = None
-        #: The steps that a branch has pickled instead of ``_pickler``. See ``_pickle_script``.
+        #: The steps that ``_script_pickler`` has not seen yet. See ``_pickle_script``.
         self._skipped: Final[collections.deque[object]] = collections.deque(maxlen=0 if is_late else None)
         #: The globals that a branch has pickled, by the IDs of their values.
         self._sent: Final[dict[int, Global]] = {}
@@ -179,9 +181,8 @@ class State:
         self._unpicklable: Final[dict[str, object]] = {}
         #: The names that those statements bind.
         self._defined: Final[set[str]] = set()
-        self._pickler = Pickler(self._unpicklable)  # beside a keeper, it serves only the fingerprint of the script
-        if not self._uses_keeper:
-            self._pickler = InheritedPickler(self._unpicklable, is_main_pickled=self.snapshot.is_main_pickled)
+        self._script_pickler: Final = Pickler(self._unpicklable)
+        self._pickler: Pickler | None = None
 
     def pickle_part(
         self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None, *, unshared: object = None
@@ -245,18 +246,18 @@ class State:
         self._pending.clear()
         self._scanned.clear()
         self._unpicklable.clear()
-        self._pickler.clear_memo()
+        self._script_pickler.clear_memo()
+        self._pickler = None
 
     def pickle_step(self, function: Callable[..., object], *args: object) -> bytes:
         """Return a part of the next layer that calls a function."""
-        if not self._uses_keeper:
-            return self._pickler.dumps((function, args))
         self._skipped.append((function, args))
-        return self._pickle_apart([(function, args)])
+        return self._pickle_here([(function, args)])
 
     def pickle_initializer(self) -> bytes:
         """Return the part that calls the initializer. The errors of the pickler pass through."""
-        form = functools.partial(_pickle_initializer, InheritedPickler if self.snapshot.is_inherited else BulkPickler)
+        pickler = functools.partial(InheritedPickler, shares_nans=True) if self.snapshot.is_inherited else BulkPickler
+        form = functools.partial(_pickle_initializer, pickler)
         data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, form)
         self._search_branch = None
         return data
@@ -385,9 +386,9 @@ class State:
         """Return a prefix, and the steps that assign some globals and the new options."""
         steps = {key: (layers.set_global, (*key, value)) for key, value in values.items()}
         options = list(self._take_options())
-        if not self._uses_keeper:
-            return self._pickler.dumps_all([*steps.values(), *options], prefix)
         self._skipped.extend([*steps.values(), *options])
+        if not self._uses_keeper:
+            return self._pickle_here([*steps.values(), *options], prefix)
         self._layer_branch = self._layer_branch or self.snapshot.keep().branch()
         try:
             kept = [key for key in values if key not in self._unforkable and self.snapshot.is_kept(key)]
@@ -398,7 +399,13 @@ class State:
         except ForkFailed:
             raise NeedsThisMachine(reasons.FAILED_PICKLING) from None
 
-    def _pickle_apart(self, steps: Sequence[tuple[Callable[..., object], tuple[object, ...]]]) -> bytes:
+    def _pickle_here(self, steps: Sequence[_Step], prefix: bytes = b"") -> bytes:
+        if self._uses_keeper:
+            return prefix + self._pickle_apart(steps)
+        self._pickler = self._pickler or self.snapshot.create_pickler(self._unpicklable)
+        return self._pickler.dumps_all(steps, prefix)
+
+    def _pickle_apart(self, steps: Sequence[_Step]) -> bytes:
         """Pickle steps without the memo of the layers, which a branch has. They refer to its globals by name."""
         if not steps:
             return b""
@@ -446,13 +453,13 @@ class State:
         """Return the step that runs the script. In journals, its fingerprint depends on the memo of earlier steps."""
         step = layers.run_script, (self._compile_script(set(values)),)
         with contextlib.suppress(Exception):  # the program has changed a value, so its calls are not reused
-            self._pickler.dumps_all(self._skipped)
+            self._script_pickler.dumps_all(self._skipped)
         self._skipped.clear()
         self._unpicklable.update(values)
-        data = self._pickler.dumps(step)
+        data = self._script_pickler.dumps(step)
         self._check(data, _SCRIPT)
         self.add_fingerprint("the start of the script", data)
-        return self._pickle_apart([step]) if self._uses_keeper else data
+        return self._pickle_here([step])
 
     def _find_redefined(self, failures: Mapping[Global, object], new: Container[Global]) -> None:
         earlier = {id(value) for key, value in self.values.items() if key not in new and self._is_defined(key, value)}
@@ -711,7 +718,7 @@ def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any
 
 
 def _pickle_initializer(
-    pickler: type[BulkPickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
+    pickler: Callable[..., Pickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
 ) -> bytes:
     function, args = value
     return pickler(known, inspect).dumps((functools.partial(function, *args), None))

@@ -3,6 +3,7 @@
 import math
 import pickle
 import random
+import sys
 
 import numpy as np
 import pytest
@@ -13,6 +14,24 @@ from swarm.dropin.pickles.inherited import InheritedPickler
 class Node:
     def __hash__(self):
         return 7
+
+
+class Tags(set):
+    def add(self, member):
+        super().add(member.lower())
+
+
+class FrozenTags(frozenset):
+    __slots__ = ("label",)
+
+
+class Labelled(set):
+    def __init__(self, label, members):
+        super().__init__(members)
+        self.label = label
+
+    def __reduce__(self):
+        return Labelled, (self.label, list(self))
 
 
 def copy(value):
@@ -31,13 +50,52 @@ def test_sets_keep_their_order_whatever_their_history(convert):
         for item in items[: generator.randrange(count + 1)]:
             thinned.discard(item)
         sets += [set(items), frozenset(items), frozenset(set(items)), thinned, thinned | set(items[::3])]
+        sets += [Tags(items), FrozenTags(items)]
     for old, new in zip(sets, copy(sets), strict=True):
         assert (type(new), list(new), list(new - {0})) == (type(old), list(old), list(old - {0}))
         assert all(member in new for member in old)
         assert hash(frozenset(new)) == hash(frozenset(old))
 
 
-@pytest.mark.parametrize("kind", [set, frozenset])
+def test_subclasses_keep_their_attributes_and_their_own_reductions():
+    sets = [Tags([7, 15]), FrozenTags([7, 15]), Labelled("", [7, 15])]
+    for one in sets:
+        one.label = "odd"
+    assert [(type(one), one, one.label) for one in copy(sets)] == [(type(one), {7, 15}, "odd") for one in sets]
+
+
+@pytest.mark.parametrize("kind", [set, Tags])
+def test_pop_continues_after_the_last_popped_member(kind):
+    for count in range(2, 40):
+        old = kind(range(count))
+        old.update([old.pop()])
+        new = copy(old)
+        assert [new.pop() for _ in range(count)] == [old.pop() for _ in range(count)]
+
+
+@pytest.mark.parametrize(("before", "after"), [(20, 200), (200, 2)])
+def test_a_set_may_be_resized_wherever_another_thread_could_run(before, after):
+    def resize(_frame, _event, _argument):
+        nonlocal remaining
+        remaining -= 1
+        if remaining == 0:
+            members.clear()
+            members.update(range(after))
+
+    for moment in range(1, 300):
+        members = set(range(1000))
+        for number in range(before, 1000):
+            members.remove(number)
+        remaining = moment
+        sys.setprofile(resize)
+        try:
+            new = copy(members)
+        finally:
+            sys.setprofile(None)
+        assert new in (set(range(before)), set(range(after)))
+
+
+@pytest.mark.parametrize("kind", [set, frozenset, Tags, FrozenTags])
 def test_members_that_refer_to_their_set_share_its_copy(kind):
     nodes = kind(dict.fromkeys(Node() for _ in range(6)))
     for node in nodes:
