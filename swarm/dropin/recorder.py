@@ -51,6 +51,8 @@ _program: Final = SimpleNamespace(
 #: What has made calls run again, with the first such function, and the changes that have been announced.
 _causes: Final[dict[str, str]] = {}
 _announced: Final[set[str]] = set()
+#: The changed files that did not exist when they were compared.
+_missing: Final[set[str]] = set()
 _shown: Final[set[bytes]] = set()
 #: The functions whose calls may have other keys in ``Runs.unchecked``.
 _unmatched: Final[set[str]] = set()
@@ -92,12 +94,12 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
         causes = {name: function for name, function in _causes.items() if name not in _announced}
         edited = runs.history.edited - _shown - runs.history.list_restored()
         _shown.update(edited)
-        names = [*causes, *sorted(set(map(show_path, edited)) - causes.keys() - _announced)]
+        names = [*causes, *sorted(set(map(_note_change, edited)) - causes.keys() - _announced)]
         _announced.update(names)
         is_early = bool(names) and not is_final and (runs.expects_calls or _program.reused < _program.valid)
     if not names:
         return
-    changes = f"{list_names(names)} {'has' if len(names) == 1 else 'have'} changed"
+    changes = _describe_changes(names)
     if _program.reused:
         total = number_of(_program.submitted, "result", grouped=True)
         if is_early:
@@ -106,6 +108,22 @@ def announce_changes(runs: Runs, *, is_final: bool = False) -> None:
         NOTICES.add(f"Reusing {_program.reused:,} of {total}; {changes}.")
     elif causes:
         explain(changes, causes[names[0]])
+
+
+def _note_change(name: bytes) -> str:
+    """Return the name of a changed file or variable for a message, and note whether the file is missing."""
+    if os.path.isabs(name) and not os.path.lexists(name):
+        _missing.add(show_path(name))
+    return show_path(name)
+
+
+def _describe_changes(names: Sequence[str]) -> str:
+    clauses = []
+    if changed := [name for name in names if name not in _missing]:
+        clauses.append(f"{list_names(changed)} {'has' if len(changed) == 1 else 'have'} changed")
+    if missing := [name for name in names if name in _missing]:
+        clauses.append(f"{list_names(missing)} {'was' if len(missing) == 1 else 'were'} missing")
+    return ", and ".join(clauses)
 
 
 def count_reused() -> None:
@@ -275,7 +293,7 @@ class Recorder:
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
         elif name is None and is_own_task(attempt.task):
             name = _find_offered_change(self.runs, attempt.run)
-        return None if name is None else show_path(name)
+        return None if name is None else _note_change(name)
 
 
 @functools.cache

@@ -375,3 +375,69 @@ def test_sets_and_nans_in_globals_are_as_in_the_standard_pools(caller):
     done = run(caller, "--on", HERE, "--no-local", "inherited.py")
     assert "3 calls ran on" in done.stderr
     assert done.stdout == expected.stdout
+
+
+TWO_NAMES = """
+import math, joblib, tables
+from tables import FIRST, SECOND
+ALIAS = FIRST
+def find():
+    return [math.nan in rows for rows in (FIRST, tables.FIRST, tables.SECOND)]
+def find_later():
+    return math.nan in SECOND, ALIAS is FIRST, tables.ALIAS is tables.FIRST, FIRST is tables.FIRST
+print(joblib.Parallel(2)([joblib.delayed(find)(), joblib.delayed(find_later)()]))
+"""
+
+
+def test_with_joblib_the_script_has_a_copy_of_a_list_that_it_imports(caller):
+    files = {"names.py": TWO_NAMES, "tables.py": "from math import nan; ALIAS = FIRST = [nan]; SECOND = [nan]"}
+    expected = run(caller, "names.py", files=files, launcher=[sys.executable])
+    done = run(caller, "--on", HERE, "--no-local", "names.py")
+    assert "2 calls ran on" in done.stderr
+    assert done.stdout == expected.stdout == "[[False, True, True], (False, True, True, False)]\n"
+
+
+OWN_NAN = """
+import multiprocessing
+ROWS = [float("nan"), float("nan")]
+def start(*values):
+    global given
+    given = values
+def find():
+    return [row in given for row in ROWS]
+if __name__ == "__main__":
+    for method in ("fork", "spawn"):
+        with multiprocessing.get_context(method).Pool(2, start, (ROWS[0], float("nan"))) as pool:
+            print(pool.apply(find))
+"""
+
+
+def test_a_global_and_initargs_share_a_nan_as_in_the_standard_pools(caller):
+    expected = run(caller, "own.py", files={"own.py": OWN_NAN}, launcher=[sys.executable])
+    done = run(caller, "--on", HERE, "--no-local", "own.py")
+    assert "2 calls ran on" in done.stderr
+    assert done.stdout == expected.stdout == "[True, False]\n[False, False]\n"
+    resumed = run(caller, "--on", HERE, "--no-local", "--resume", "own.py")  # the NaN has another address
+    assert (resumed.stdout, "2 of 2" in resumed.stderr) == (expected.stdout, True), resumed.stderr
+
+
+WRITER = """
+import multiprocessing, pathlib
+def write(name):
+    return pathlib.Path(name).write_text(name)
+with multiprocessing.Pool(2) as pool:
+    print(pool.map(write, ["first", "second"]))
+"""
+
+
+def test_a_resumed_run_calls_a_deleted_output_missing(caller):
+    run(caller, "--local", "writer.py", files={"writer.py": WRITER})
+    (caller.directory / "second").unlink()
+    done = run(caller, "--local", "--resume", "writer.py")
+    assert (done.stdout, (caller.directory / "second").read_text()) == ("[5, 6]\n", "second")
+    assert "second was missing." in done.stderr
+
+
+def test_a_read_path_that_the_program_does_not_create_gets_a_hint(caller):
+    done = run(caller, "--local", "--read", "dtaa", "--read", "new", "-c", "open('new', 'w'); open('dtaa')")
+    assert re.findall(r"--read (\w+): there is no such path", done.stderr) == ["dtaa"], done.stderr

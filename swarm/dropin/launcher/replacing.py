@@ -34,6 +34,7 @@ from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
 from swarm.errors import ConfigurationError
+from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
@@ -83,6 +84,8 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
     _detach_logger(POOL_LOG)
     has_file = sys.argv[0] not in ("-c", "-", "")
     atexit.register(close_in_process, os.getpid(), lambda: _finish(launch, has_file=has_file))
+    missing = [path for path in DEFAULTS["read"] if not os.path.exists(path)]
+    atexit.register(close_in_process, os.getpid(), lambda: _report_missing(missing))
 
 
 def shorten_setup_errors(launch: Mapping[str, Any]) -> None:
@@ -93,6 +96,13 @@ def _open_broker(address: str) -> Any:
     if not _brokers:
         _brokers.append(load("swarm.dropin.launcher.proxy").Proxy(address, 0))
     return _brokers[0]
+
+
+def _report_missing(paths: Sequence[str]) -> None:
+    """Name the paths of ``--read`` that the program has not created either."""
+    for path in paths:
+        if not os.path.exists(path):
+            NOTICES.add(f"--read {show_path(path)}: there is no such path. Check its spelling.")
 
 
 def _finish(launch: Mapping[str, Any], *, has_file: bool) -> None:
