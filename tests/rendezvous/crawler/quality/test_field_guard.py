@@ -72,6 +72,14 @@ async def _fields(caller: Caller, job: str) -> Any:
     return (await caller.get(f"/v1/jobs/{job}/fields")).data
 
 
+async def _wait_for_alerts(harness: ApiHarness) -> Any:
+    """Return the first alerts. Each root derives them from the stored warnings, so they appear after those."""
+    async with asyncio.timeout(TEST_TIMEOUT_S):
+        while not (alerts := (await harness.operator.get("/v1/alerts")).data["items"]):  # noqa: ASYNC110
+            await asyncio.sleep(guard_module.POLL_S)
+    return alerts
+
+
 async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol = await harness.worker("alice"), await harness.requester("carol")
@@ -82,7 +90,7 @@ async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_pat
         stats = await _fields(carol, job)
         (warning,) = stats["warnings"]
         (shown,) = (await carol.get(f"/v1/jobs/{job}")).data["warnings"]
-        (alert,) = (await harness.operator.get("/v1/alerts")).data["items"]
+        (alert,) = await _wait_for_alerts(harness)
 
         assert warning["field"] == "price"
         assert "such as € 12.50; none of the last 4" in warning["message"]
@@ -176,7 +184,7 @@ async def test_missing_required_field_raises_warning(tmp_path: Path) -> None:
         await alice.poll(free=0, failed=failed)
         stats = await _fields(carol, job)
         (warning,) = stats["warnings"]
-        (alert,) = (await harness.operator.get("/v1/alerts")).data["items"]
+        (alert,) = await _wait_for_alerts(harness)
 
         assert [item["now"]["types"] for item in stats["fields"]] == [{"text": 60}, {"number": 60, "nothing": 45}]
         assert warning["message"].startswith("price is missing: 60 of ")
