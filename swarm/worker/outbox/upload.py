@@ -57,12 +57,14 @@ T = TypeVar("T")
 SMALL_RESULT_BYTES: Final = 1024 * 1024
 #: The next batch waits at most this long for the root to acknowledge the previous one.
 MAX_PAUSE_S: Final = 0.5
-#: A batch is closed once it reaches this size.
-BATCH_BYTES: Final = 4 * 1024 * 1024
+#: A batch is closed once it reaches this size. With the result that fills it, it still fits in one bundle.
+BATCH_BYTES: Final = 3 * 1024 * 1024
 #: A job's part of a batch reserves space from this size on.
 MIN_RESERVED_BYTES: Final = 256 * 1024
-#: The concurrency for large results, whose uploads are I/O-bound.
+#: The concurrency for large results, and for full batches of small ones.
 MAX_CONCURRENT_UPLOADS: Final = 4
+#: If a full batch takes longer, the link is the limit. Several batches that shared it could all time out.
+_FAST_BATCH_S: Final = 2.0
 #: How long one job's request for space may delay the small results of other jobs.
 BATCH_RESERVATION_S: Final = 3.0
 #: A task is reported as failed after the root has been unable to read this many uploads.
@@ -322,7 +324,7 @@ class Uploads:
         """Upload and report queued results until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._sender.prepare)
-            nursery.start_soon(self._upload_small)
+            nursery.start_soon(self._upload_small, nursery)
             nursery.start_soon(self._wait_for_room)
             for _ in range(MAX_CONCURRENT_UPLOADS):
                 nursery.start_soon(self._upload_large)
@@ -400,8 +402,21 @@ class Uploads:
             self._journal.delete(*record.key)
         self._check_backlog()
 
-    async def _upload_small(self) -> None:
-        """Upload one batch at a time. The next one fills until the root responds, so a busy root gets larger ones."""
+    async def _upload_small(self, nursery: trio.Nursery) -> None:
+        """Upload batches. The next one fills until the root responds, so a busy root gets larger ones.
+
+        A full batch gains nothing by waiting, so on a fast link, several of those are on their way at once.
+        """
+        turns = trio.Semaphore(MAX_CONCURRENT_UPLOADS)
+        is_fast = False
+
+        async def upload_full(records: Sequence[JournalRecord]) -> None:
+            nonlocal is_fast
+            started_at = trio.current_time()
+            await self._upload_and_wait(records)
+            is_fast = trio.current_time() - started_at < _FAST_BATCH_S
+            turns.release()
+
         is_full = False
         async for first in self._small:
             if not is_full:
@@ -412,10 +427,21 @@ class Uploads:
                     records.append(self._small.receive_nowait())
                     size_bytes += records[-1].size_bytes
             is_full = size_bytes >= BATCH_BYTES
-            await self._upload_batch(records)
-            with trio.move_on_after(MAX_PAUSE_S):
-                while self._journal.get(*first.key) is not None and first.key not in self._refused:
-                    await self._settled.wait()
+            if not is_full:
+                await self._upload_and_wait(records)
+                continue
+            await turns.acquire()
+            if is_fast:
+                nursery.start_soon(upload_full, records)
+            else:
+                await upload_full(records)
+
+    async def _upload_and_wait(self, records: Sequence[JournalRecord]) -> None:
+        """Upload a batch, and wait briefly for the root's response to its reports."""
+        await self._upload_batch(records)
+        with trio.move_on_after(MAX_PAUSE_S):
+            while self._journal.get(*records[0].key) is not None and records[0].key not in self._refused:
+                await self._settled.wait()
 
     async def _upload(self, records: Sequence[JournalRecord]) -> None:
         is_readable = not any(record.key in self._unreadable for record in records)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 import threading
@@ -39,6 +40,7 @@ from swarm.worker.network_check import NetworkCheck
 from swarm.worker.outbox.block_sender import SendBlocks, SendBundle, upload_all
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
+from swarm.worker.outbox.upload import BATCH_BYTES, MAX_CONCURRENT_UPLOADS
 from swarm.worker.resources import Resources
 from swarm.worker.run import work
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
@@ -325,6 +327,28 @@ async def test_upload_batching_does_not_leave_slots_idle(
         for task in tasks:
             await api.until_status(task, Status.COMPLETED)
         assert trio.current_time() - started_at < MAX_LINGER_S
+
+
+@pytest.mark.parametrize(("upload_s", "expected"), [(1, MAX_CONCURRENT_UPLOADS), (5, 1)])
+async def test_full_batches_overlap_only_on_a_fast_link(tmp_path, api, ipfs, jumping_clock, *, upload_s, expected):
+    changes = []
+
+    async def send(bundle, *, via_session):
+        blocks = [(cid, decompress(frame)) for cid, frame in read_bundle(bundle)]
+        is_full = sum(len(data) for _, data in blocks) >= BATCH_BYTES
+        changes.append(int(is_full))
+        await trio.sleep(upload_s)
+        changes.append(-is_full)
+        ipfs.put_blocks(blocks)
+        return True
+
+    sizes = range(900_000, 900_032)
+    tasks = [api.submit(spec={"size": size}) for size in sizes]
+    async with running_worker(tmp_path, api, ipfs, send_bundle=send, slots=len(tasks)):
+        results = [(await api.until_status(task, Status.COMPLETED)).result for task in tasks]
+
+    assert max(itertools.accumulate(changes)) == expected
+    assert [len(ipfs.blocks[ref.cid]) for result in results for ref in result.content_refs()] == list(sizes)
 
 
 async def test_content_is_uploaded_before_report(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
