@@ -8,6 +8,7 @@ from typing import Final, ParamSpec, TypeVar
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
 from rendezvous.store.recent_blocks import RecentBlocks
+from swarm.content.cid import verify_block
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput
 from swarm.model import Cid
@@ -59,28 +60,32 @@ class PackedStore(RootStore):
         await self._run(self._blocks.put_many, blocks)
 
     async def _put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
+        large: dict[Cid, bytes] = {}
+
         def verify_and_store() -> dict[Cid, int]:
-            blocks = [CompressedBlock.from_frame(cid, frame) for cid, frame in frames]
+            blocks = []
+            for cid, frame in frames:
+                data = decompress(frame)
+                verify_block(cid, data)
+                blocks.append(CompressedBlock(cid, len(data), frame))
+                if len(frame) >= _MIN_RECENT_BYTES:
+                    large[cid] = data
             self._blocks.put_compressed(blocks)
             return {block.cid: block.size_bytes for block in blocks}
 
         sizes = await self._run(verify_and_store)
-        for cid, frame in frames:
-            if len(frame) >= _MIN_RECENT_BYTES:
-                self._recent.add(cid, frame)
+        for cid, data in large.items():
+            self._recent.add(cid, data)
         return sizes
 
     async def _put_verified(self, blocks: Collection[CompressedBlock]) -> None:
         await self._run(self._blocks.put_compressed, blocks)
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
-        frames = {cid: frame for cid in cids if (frame := self._recent.take(cid)) is not None}
-
-        def read() -> dict[Cid, bytes]:
-            blocks = {cid: decompress(frame) for cid, frame in frames.items()}
-            return blocks | self._blocks.get_many([cid for cid in cids if cid not in frames])
-
-        return await self._run(read)
+        blocks = {cid: data for cid in cids if (data := self._recent.take(cid)) is not None}
+        if others := [cid for cid in cids if cid not in blocks]:
+            blocks |= await self._run(self._blocks.get_many, others)
+        return blocks
 
     async def _missing(self, contents: Collection[Content]) -> list[Cid]:
         return await self._run(self._blocks.missing_of, contents)

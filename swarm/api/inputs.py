@@ -1,7 +1,7 @@
 """Uploads of a job's inputs.
 
-A file is read twice: once to compute its CIDs, and once to send the blocks that the root lacks. Every request can be
-repeated, so an upload continues after a root's restart.
+A large file is read twice: once to compute its CIDs, and once to send the blocks that the root lacks. Every request can
+be repeated, so an upload continues after a root's restart.
 """
 
 from __future__ import annotations
@@ -46,12 +46,19 @@ class _Source:
 
 @attrs.define
 class _Layout:
-    """A file's blocks: the offset of each distinct leaf, and the nodes, with children before parents."""
+    """A file's blocks.
+
+    Attributes:
+        leaves: The offset of each distinct leaf.
+        nodes: Children come before their parents.
+        kept: The leaves themselves, if they fit in one request.
+    """
 
     root: Cid = ""
     size_bytes: int = 0
     leaves: dict[Cid, int] = attrs.field(factory=dict)
     nodes: list[tuple[Cid, bytes]] = attrs.field(factory=list)
+    kept: dict[Cid, bytes] = attrs.field(factory=dict)
 
 
 def upload_input(connection: Connection, job: JobId, source: Path | bytes) -> ContentRef:
@@ -110,6 +117,8 @@ def _scan(source: _Source) -> _Layout:
         if is_raw(cid):
             layout.leaves.setdefault(cid, layout.size_bytes)
             layout.size_bytes += len(block)
+            if source.size_bytes <= _MAX_WHOLE_BYTES:
+                layout.kept[cid] = block
         else:
             layout.nodes.append((cid, block))
     return layout
@@ -117,6 +126,8 @@ def _scan(source: _Source) -> _Layout:
 
 def _upload(connection: Connection, job: JobId, source: _Source, layout: _Layout) -> ContentRef:
     def read_leaf(cid: Cid) -> tuple[Cid, bytes]:
+        if cid in layout.kept:
+            return cid, layout.kept[cid]
         leaf = source.read(layout.leaves[cid], LEAF_BYTES)
         if source.has_changed is not None and raw_cid(leaf) != cid:
             raise _build_changed_error(source.name)
