@@ -97,7 +97,7 @@ class HostsApi:
         return worker is not None and bool(worker.preparations)
 
     async def count_tasks(self) -> dict[str, tuple[int, int]]:
-        active = await self._server.ledger.read(lambda reader: reader.active_by_worker())
+        active = await self._server.ledger.read(LedgerReader.active_by_worker, brief=True)
         counts = {}
         for worker in self._server.fleet.all():
             for label in worker.facts.labels:

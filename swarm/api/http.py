@@ -180,7 +180,6 @@ class ApiHttp:
         self._create_client = partial(
             _create_client,
             is_loopback=is_local and parsed.scheme == "http",
-            base_url=self.url,
             headers={"User-Agent": AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
@@ -256,7 +255,13 @@ class ApiHttp:
 
     def _open(self, http: httpx.Client, method: str, path: str, **options: Any) -> httpx.Response:
         """Return a successful response, which the caller must read or close."""
-        request = http.build_request(method, path, **options)
+        import httpx
+
+        # httpx would parse the URL again to join it to the root's, and again to add the query.
+        url = f"{self.url.rstrip('/')}/{path.lstrip('/')}"
+        if (params := options.pop("params", None)) is not None:
+            url = f"{url.partition('?')[0]}?{httpx.QueryParams(params)}".removesuffix("?")
+        request = http.build_request(method, url, **options)
         if request.content:
             timeout_s = self._timeout_s + transfer_time_s(len(request.content))
             request.extensions["timeout"] |= {"read": timeout_s, "write": timeout_s}

@@ -285,7 +285,7 @@ class Dispatcher:
             self._pending.pop(call.number, None)
             self._protected.discard(call.number)
             self._protect_oldest()
-            if not self._pending:
+            if self._is_finished():
                 self._changed.notify_all()
 
     def _protect_oldest(self) -> None:

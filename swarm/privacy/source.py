@@ -8,7 +8,7 @@ import functools
 import inspect
 import textwrap
 from collections.abc import Mapping
-from types import CodeType, FunctionType
+from types import CellType, CodeType, FunctionType
 from typing import Final
 
 __all__: list[str] = []
@@ -22,7 +22,7 @@ def describe_function(function: FunctionType) -> bytes:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with contextlib.suppress(ValueError):  # it is empty
             captured[name] = cell.cell_contents
-    return describe_strings(captured) + _read_source(function.__code__)
+    return describe_strings(captured) + _read_source(function.__code__, str(function.__globals__.get("__name__")))
 
 
 def describe_strings(values: Mapping[str, object]) -> bytes:
@@ -36,11 +36,13 @@ def describe_strings(values: Mapping[str, object]) -> bytes:
 
 
 @functools.lru_cache(maxsize=1000)
-def _read_source(code: CodeType) -> bytes:
+def _read_source(code: CodeType, module: str) -> bytes:
     """Return some code without its comments, which are not sent. A lambda's line may have anything else too."""
     if code.co_name == "<lambda>":
         return b""
+    # For bare code, inspect would examine every loaded module. For the original function, it would follow __wrapped__.
+    function = FunctionType(code, {"__name__": module}, closure=tuple(CellType() for _ in code.co_freevars))
     try:
-        return ast.unparse(ast.parse(textwrap.dedent(inspect.getsource(code)))).encode(errors="replace")
+        return ast.unparse(ast.parse(textwrap.dedent(inspect.getsource(function)))).encode(errors="replace")
     except Exception:  # noqa: BLE001 -- the source may be missing, or may have been edited into anything
         return b""

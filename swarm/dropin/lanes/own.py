@@ -8,6 +8,7 @@ import math
 import multiprocessing
 import os
 import pickle
+import pkgutil
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -77,9 +78,10 @@ class OwnLane(ProcessLane):
         #: The names of the main module that the processes have, or None if they do not import it.
         self._inherited: frozenset[str] | None = None
         if processes.is_fork:
-            # Otherwise, each process would repeat this work when it starts to record.
+            # Otherwise, each process would repeat this work before its first call.
             search_libraries()
             count_pending_c_output()
+            pkgutil.resolve_name(MAIN)  # its first use compiles a pattern
             self._inherited = frozenset(first.state.list_main_names())
         elif not processes.is_loky and _can_import_main(processes, first):
             self._inherited = read_script().names

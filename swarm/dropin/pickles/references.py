@@ -71,16 +71,19 @@ class _ReferringPickler(BulkPickler):
         self, known: Mapping[str, object], inspect: Callable[[Any], None], earlier: Sequence[Pickled], unshared: object
     ) -> None:
         self._earlier: Final = list(enumerate(earlier))
+        self._values: Final = {id(other._value): (position, None) for position, other in reversed(self._earlier)}
         self._unshared: Final = unshared
         super().__init__(known, inspect)
 
     def persistent_id(self, value: object) -> tuple[int, int | None] | None:
-        may_be_member = type(value) not in _WITHOUT_IDENTITY and value is not self._unshared
+        key = id(value)
+        if type(value) in _WITHOUT_IDENTITY or value is self._unshared:
+            return self._values.get(key)
         for position, other in self._earlier:
             if value is other._value:
                 return position, None
-            if may_be_member and id(value) in other.references:
-                return position, other.references[id(value)]
+            if key in other.references:
+                return position, other.references[key]
         return None
 
 
