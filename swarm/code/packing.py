@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import site
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -101,9 +102,7 @@ class Project:
             is_data = path.suffix != ".py" and find_root(str(file), layout.shared)  # it may change
             if is_own and not is_data and str(file).endswith(f"/{path}") and is_reproducible(str(file)):
                 code.setdefault(str(file.parents[len(path.parts) - 1]), []).append(str(path))
-        code = {
-            root: names for root, names in code.items() if names or find_root(root, (*layout.shared, *layout.offered))
-        }
+        code = {root: names for root, names in code.items() if names or _is_available(root, layout)}
         layout = msgspec.structs.replace(layout, code=code)
         return attrs.evolve(self, layout=layout) if all(map(is_reproducible, layout.list_paths())) else self
 
@@ -210,6 +209,19 @@ def collect_project(
         copying=copying,
         installed=installed,
     )
+
+
+def _is_available(directory: str, layout: Layout) -> bool:
+    """Return whether workers can search a directory of ``sys.path`` among the caller's files.
+
+    The project may contain its environment, as with ``.venv``. Hosts cannot fetch that, and have their own.
+    """
+    if find_root(directory, layout.shared):
+        return True
+    tops = map(os.path.abspath, (sys.prefix, sys.base_prefix))
+    libraries = tuple(f"{top}/{name}/python3" for top in tops for name in ("lib", sys.platlibdir))
+    is_environment = directory.startswith((*libraries, site.getusersitepackages()))
+    return bool(find_root(directory, layout.offered)) and not is_environment
 
 
 def _find_modules(locations: Sequence[Location], included: Sequence[Path], selection: Selection) -> dict[str, Module]:

@@ -2,6 +2,7 @@
 
 import shutil
 import sys
+import venv
 
 import pytest
 
@@ -9,6 +10,7 @@ from swarm.content.file_uses import MAX_PATHS
 from tests.acceptance.lab_hosts import open_lab
 from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
+from tests.conda_environment import add_package
 
 
 @pytest.fixture(scope="module")
@@ -90,6 +92,64 @@ def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(cal
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
     assert caller.take_files() == expected_files
     assert "also fetching files in" in done.stderr
+
+
+VERSIONS = """
+import importlib.metadata, multiprocessing, os, sys
+import greeting
+
+def describe():
+    return greeting.TEXT, importlib.metadata.version("greeting")
+
+with multiprocessing.Pool() as pool:
+    print(os.path.basename(sys.prefix), *pool.apply(describe))
+"""
+
+
+@pytest.mark.parametrize("name", [".venv", "venv"])
+def test_the_environment_may_be_inside_the_project(caller, monkeypatch, name):
+    venv.create(caller.directory / name, symlinks=True)
+    monkeypatch.setitem(caller.variables, "PATH", f"{caller.directory}/{name}/bin:{caller.variables['PATH']}")
+    packages = f"{name}/lib/python3.{sys.version_info.minor}/site-packages"
+    files = {
+        "versions.py": VERSIONS,
+        f"{packages}/greeting.py": "TEXT = 'hello'",
+        f"{packages}/greeting-1.2.dist-info/METADATA": "Name: greeting\nVersion: 1.2\n",
+        f"{packages}/greeting-1.2.dist-info/RECORD": "greeting.py,,\n",
+        f"{packages}/greeting-1.2.dist-info/direct_url.json": '{"url": "file:///greeting", "dir_info": {}}',
+    }
+
+    done = run(caller, "--on", "box", "--no-local", "versions.py", files=files)
+    shutil.rmtree(caller.directory / name)
+
+    assert done.stdout == f"{name} hello 1.2\n", done.stderr
+    assert "1 call ran on box" in done.stderr
+    assert "gap" not in done.stderr
+
+
+TOOL = """
+import multiprocessing, subprocess, sys
+
+with multiprocessing.Pool() as pool:
+    print(pool.apply(subprocess.check_output, [["tiler", sys.argv[1]]]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("command", "is_complete"), [("test -d ..", True), ("test -e share/own", False), ("touch ../new", False)]
+)
+def test_a_conda_environment_may_be_inside_the_project(caller, monkeypatch, command, is_complete):
+    prefix = caller.directory / ".pixi/envs/default"
+    tool = '#!/bin/sh\ncd "${0%/*}/.."; $1; cat share/grid'
+    add_package(prefix, "tiler", {"bin/tiler": tool, "share/grid": "mercator"})
+    monkeypatch.setitem(caller.variables, "PATH", f"{prefix}/bin:{caller.variables['PATH']}")
+    files = {"tool.py": TOOL, ".pixi/envs/default/share/own": ""}
+
+    done = run(caller, "--on", "box", "--no-local", "tool.py", command, files=files)
+    shutil.rmtree(caller.directory / ".pixi")
+
+    assert done.stdout == "b'mercator'\n", done.stderr
+    assert ("Results" not in done.stderr) is is_complete, done.stderr
 
 
 def test_resuming_compares_fetched_files_and_restores_outputs(caller):

@@ -99,7 +99,20 @@ class Surroundings:
         if path.startswith(f"{self.home}/."):
             hidden = (root for root in self.view.layout.shared if root.startswith(f"{self.home}/."))
             return Zone.SHARED if find_root(path, hidden) else Zone.PRIVATE
+        if self.is_sandbox and (root := find_root(path, self.view.layout.shared)):
+            return self._locate_offered(path, root)
         return Zone.PRIVATE if zone is Zone.PRIVATE and self.is_installed(path) else Zone.SHARED
+
+    def _locate_offered(self, path: str, root: str) -> Zone:
+        """Treat an environment within the project, such as ``.pixi/envs/default``, like one outside of it.
+
+        Its files have been sent and mounted. The caller would refuse to describe those, and ``.pixi/envs``.
+        """
+        mounts = [mount for mount in self._mounts if mount.startswith(f"{root}/")]
+        if find_root(path, mounts):
+            return Zone.HOST
+        is_parent = any(find_root(mount, [path]) for mount in mounts)
+        return Zone.PRIVATE if is_parent and "/." in os.path.dirname(path.removeprefix(root)) else Zone.SHARED
 
     @functools.lru_cache(maxsize=10_000)  # noqa: B019 -- a process has one instance
     def _locate(self, path: str) -> Zone:
