@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Final, Protocol
 
 import structlog
@@ -130,6 +130,8 @@ class BlockSender:
         self._attempts: set[trio.CancelScope] = set()
         #: The results whose last upload failed.
         self._failing: set[Key] = set()
+        #: Failed batches take turns. If the link has become slow, they would keep timing out together.
+        self._retrying = trio.Lock()
 
     async def prepare(self) -> None:
         """Create an uploader if the root uses Kubo, so that the first result does not wait for its slow import."""
@@ -156,7 +158,9 @@ class BlockSender:
             # Restart only once, because the upload may just be slow.
             with trio.CancelScope() if restarted else self._restartable() as attempt:
                 try:
-                    lost = await self._send_once(pending, delivered, via_session=via_session)
+                    is_failed_batch = len(records) > 1 and records[0].key in self._failing
+                    async with self._retrying if is_failed_batch else nullcontext():
+                        lost = await self._send_once(pending, delivered, via_session=via_session)
                 except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
                     self._record_failure(records, exc)
                     if self._admit is not None and getattr(exc.__cause__, "code", None) == RefusalCode.STORE_FULL:

@@ -11,6 +11,7 @@ from trio.testing import MockClock
 from swarm.content.bundle import read_bundle
 from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
+from swarm.errors import IpfsUnreachable
 from swarm.storage.blocks import BlockStore
 from swarm.testing import MemoryIpfs
 from swarm.worker.outbox.block_sender import BlockSender, upload_all
@@ -54,6 +55,43 @@ async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: Mo
     assert bundled == [first, second]
     assert list(ipfs.blocks) == [third]
     assert holds == []
+
+
+async def test_batches_that_time_out_together_are_retried_in_turn(autojump_clock):
+    attempts = []
+    sending = set()
+    delivered = []
+
+    async def send_bundle(bundle, **_):
+        attempts.append(bundle)
+        count = len(attempts)
+        is_alone = not sending
+        sending.add(bundle)
+        await trio.sleep(100)
+        sending.remove(bundle)
+        if len(attempts) > count or not is_alone:
+            raise IpfsUnreachable("root", "timed out")
+        delivered.extend(cid for cid, _ in read_bundle(bundle))
+        return True
+
+    sender = BlockSender(
+        None,
+        open_uploader=MemoryIpfs,
+        send_blocks=upload_all,
+        send_bundle=send_bundle,
+        hold=print,
+        resume=print,
+        rng=random.Random(0),
+    )
+    blocks = [compress_file(bytes([number]))[0] for number in range(4)]
+    records = [JournalRecord(task=one.cid, fence=1, state=State.STORED, size_bytes=1, blocks=(one,)) for one in blocks]
+    with trio.fail_after(400):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sender.send, records[:2])
+            nursery.start_soon(sender.send, records[2:])
+
+    assert len(attempts) == 4
+    assert sorted(delivered) == sorted(block.cid for block in blocks)
 
 
 async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
