@@ -397,30 +397,6 @@ def test_with_joblib_the_script_has_a_copy_of_a_list_that_it_imports(caller):
     assert done.stdout == expected.stdout == "[[False, True, True], (False, True, True, False)]\n"
 
 
-OWN_NAN = """
-import multiprocessing
-ROWS = [float("nan"), float("nan")]
-def start(*values):
-    global given
-    given = values
-def find():
-    return [row in given for row in ROWS]
-if __name__ == "__main__":
-    for method in ("fork", "spawn"):
-        with multiprocessing.get_context(method).Pool(2, start, (ROWS[0], float("nan"))) as pool:
-            print(pool.apply(find))
-"""
-
-
-def test_a_global_and_initargs_share_a_nan_as_in_the_standard_pools(caller):
-    expected = run(caller, "own.py", files={"own.py": OWN_NAN}, launcher=[sys.executable])
-    done = run(caller, "--on", HERE, "--no-local", "own.py")
-    assert "2 calls ran on" in done.stderr
-    assert done.stdout == expected.stdout == "[True, False]\n[False, False]\n"
-    resumed = run(caller, "--on", HERE, "--no-local", "--resume", "own.py")  # the NaN has another address
-    assert (resumed.stdout, "2 of 2" in resumed.stderr) == (expected.stdout, True), resumed.stderr
-
-
 WRITER = """
 import multiprocessing, pathlib
 def write(name):
@@ -441,3 +417,5 @@ def test_a_resumed_run_calls_a_deleted_output_missing(caller):
 def test_a_read_path_that_the_program_does_not_create_gets_a_hint(caller):
     done = run(caller, "--local", "--read", "dtaa", "--read", "new", "-c", "open('new', 'w'); open('dtaa')")
     assert re.findall(r"--read (\w+): there is no such path", done.stderr) == ["dtaa"], done.stderr
+    done = run(caller, "--local", "--read", "scratch", "-c", "import os; os.mkdir('scratch'); os.rmdir('scratch')")
+    assert "no such path" not in done.stderr

@@ -29,7 +29,7 @@ LISTENER: Final = 3
 ESCAPED_PREFIX: Final = "SWARM_ESCAPED_"
 #: The mode of a host that has the caller's files only under relative paths.
 NO_SANDBOX: Final = "no sandbox"
-_STARTING_WAIT_S: Final = 0.3
+STARTING_WAIT_S: Final = 0.3
 _BACKLOG: Final = 128
 _MAX_COMMAND_CHARS: Final = 10_000
 _MAIN: Final = "from swarm.dropin.hosts.start import run_hub; run_hub()"
@@ -196,10 +196,10 @@ class Hub:
         """Return whether a task has lost a host on which it ran in place."""
         return bool(self._request("was_interrupted", task=task))
 
-    def list_hosts(self) -> list[HostReport]:
-        """Return the reports of the workers, or none if the hub is too slow to start."""
+    def list_hosts(self, wait_s: float = STARTING_WAIT_S) -> list[HostReport]:
+        """Return the reports of the workers, or none if the hub does not start within some time."""
         try:
-            reports = self._request("list_hosts", None if self.has_answered else _STARTING_WAIT_S)
+            reports = self._request("list_hosts", None if self.has_answered else wait_s)
         except ConfigurationError:
             return []
         return [HostReport(*report) for report in reports]

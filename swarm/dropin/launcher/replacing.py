@@ -22,7 +22,7 @@ from swarm.dropin.counts import OWN_WORK, POOLS, WORK
 from swarm.dropin.demand import DEMAND
 from swarm.dropin.executor import ProcessPoolExecutor
 from swarm.dropin.guest.layers import is_child
-from swarm.dropin.hosts.client import HUBS, HostReport, Hub, Installation
+from swarm.dropin.hosts.client import HUBS, STARTING_WAIT_S, HostReport, Hub, Installation
 from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
@@ -42,8 +42,9 @@ from swarm.pool.processes import BROKER, close_in_process
 __all__: list[str] = []
 
 _STDERR: Final = 2
-#: A program that ends sooner would have to wait for its hub to start.
+#: A program that ends sooner asks its hub only briefly, because that may still be starting.
 _HUB_START_S: Final = 2.0
+_BRIEF_WAIT_S: Final = 0.02
 _NO_POOL: Final = "Nothing ran on workers, because the program used no pool of processes."
 #: The proxy for the broker, once something has needed that.
 _brokers: Final[list[Any]] = []
@@ -99,9 +100,9 @@ def _open_broker(address: str) -> Any:
 
 
 def _report_missing(paths: Sequence[str]) -> None:
-    """Name the paths of ``--read`` that the program has not created either."""
+    """Name the paths of ``--read`` that a failed program has not created either."""
     for path in paths:
-        if not os.path.exists(path):
+        if hasattr(sys, "last_value") and not os.path.exists(path):
             NOTICES.add(f"--read {show_path(path)}: there is no such path. Check its spelling.")
 
 
@@ -130,7 +131,7 @@ def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> Verdict | Non
         return None
     hosts = []
     for (places, _), hub in HUBS.items():
-        reports = hub.list_hosts() if hub.has_answered or elapsed_s > _HUB_START_S else []
+        reports = hub.list_hosts(STARTING_WAIT_S if elapsed_s > _HUB_START_S else _BRIEF_WAIT_S)
         hosts += reports or [HostReport(place.text) for place in places]
     arguments = [launch["renamed"].get(word, word) for word in sys.orig_argv[launch["first_argument"] :]]
     return Verdict(hosts=hosts, pools=POOLS, demand=DEMAND, options=launch["words"], arguments=arguments)

@@ -11,13 +11,11 @@ import io
 import math
 import os
 import pickle
-import struct
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from typing import Any, Final
 
-from swarm.content.dropin_format import VOLATILE
 from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.guest.layers import set_global
@@ -34,8 +32,6 @@ _END_OF_ID: Final = pickle.LONG1 + bytes([12]) + _MARKER_BYTES + pickle.TUPLE2 +
 _PADDING: Final = pickle.LONG1 + bytes([13]) + bytes(13) + pickle.MEMOIZE + pickle.POP
 #: A worker has NumPy only if calls use it.
 _FIND_NAN: Final = "__import__(name).nan if name in sys.modules or finder.find_spec(name) else float('nan')"
-#: The program's own NaNs in a worker's process, by their addresses in the program and their bits.
-_SHARED_NANS: Final = Reduced(eval, ("vars(__import__('sys')).setdefault('_swarm_nans', {})", {}))
 
 
 class _Replacement:
@@ -53,16 +49,9 @@ class _StepPickler(BulkPickler):
 
 
 class InheritedPickler(_StepPickler):
-    """A pickler of a layer's steps, or of an initializer.
+    """A pickler of a layer's steps, or of an initializer."""
 
-    Args:
-        shares_nans: A NaN is one object in the pickles of all such picklers, although each has its own memo.
-    """
-
-    def __init__(
-        self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, *, shares_nans: bool = False
-    ) -> None:
-        self._shares_nans: Final = shares_nans
+    def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._replacements: Final[dict[int, _Replacement]] = {}
         #: The sets that need none, by their IDs. Many objects may refer to one.
         self._ordinary_sets: Final[dict[int, object]] = {}
@@ -78,7 +67,7 @@ class InheritedPickler(_StepPickler):
         if not may_differ or id(value) in self._ordinary_sets:
             return None
         if id(value) not in self._replacements:
-            reduction = self._reduce_nan(value) if kind is float else reduce_set(value)
+            reduction = _reduce_nan(value) if kind is float else reduce_set(value)
             if reduction is None:
                 self._ordinary_sets[id(value)] = value
                 return None
@@ -93,15 +82,6 @@ class InheritedPickler(_StepPickler):
         if reduced is NotImplemented and issubclass(kind, (set, frozenset)) and kind not in self.dispatch_table:
             return reduce_set(value) or NotImplemented
         return reduced
-
-    def _reduce_nan(self, value: float) -> tuple[object, ...]:
-        for module in ("math", "numpy"):
-            if value is getattr(sys.modules.get(module), "nan", None):
-                return eval, (_FIND_NAN, {"name": module, "finder": PathFinder, "sys": sys})
-        copy = Reduced(pickle.loads, (pickle.dumps(value),))
-        if not self._shares_nans:
-            return tuple(copy)
-        return dict.setdefault, (_SHARED_NANS, VOLATILE + struct.pack("Qd", id(value), value).hex(), copy)
 
 
 class LokyPickler(_StepPickler):
@@ -128,3 +108,10 @@ class LokyPickler(_StepPickler):
         super().dump(Reduced(pickle.Unpickler.load, (self._unpickler,)))
         super().dump((io.BytesIO.__init__, (self._file, b"")))
         self.fast = False
+
+
+def _reduce_nan(value: float) -> tuple[object, ...]:
+    for module in ("math", "numpy"):
+        if value is getattr(sys.modules.get(module), "nan", None):
+            return eval, (_FIND_NAN, {"name": module, "finder": PathFinder, "sys": sys})
+    return pickle.loads, (pickle.dumps(value),)

@@ -119,7 +119,7 @@ def _build(kind: type[Any], fill: Callable[[set[object], _Table], None], table: 
     from sys import intern
 
     # A code object rebuilds a constant whose strings are not interned.
-    members = [intern(member) if type(member) is str else member for member in table[1]]
+    members = [intern(member) if kind is frozenset and type(member) is str else member for member in table[1]]
     target = kind(list(members))
     class_field = ctypes.c_void_p.from_address(id(target) + object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p))
     if type(target) is kind:  # __new__() may return anything

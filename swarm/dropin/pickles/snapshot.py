@@ -105,7 +105,7 @@ class Snapshot:
         """Return a pickler for the values that the pool's processes start with."""
         if self.is_main_pickled:
             return LokyPickler(known, inspect)
-        return InheritedPickler(known, inspect, shares_nans=self.initializer is not None)
+        return InheritedPickler(known, inspect)
 
     def keep(self) -> Keeper:
         self.keeper = self.keeper or Keeper(self)

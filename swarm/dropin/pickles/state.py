@@ -256,8 +256,7 @@ class State:
 
     def pickle_initializer(self) -> bytes:
         """Return the part that calls the initializer. The errors of the pickler pass through."""
-        pickler = functools.partial(InheritedPickler, shares_nans=True) if self.snapshot.is_inherited else BulkPickler
-        form = functools.partial(_pickle_initializer, pickler)
+        form = functools.partial(_pickle_initializer, InheritedPickler if self.snapshot.is_inherited else BulkPickler)
         data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, form)
         self._search_branch = None
         return data
@@ -718,7 +717,7 @@ def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any
 
 
 def _pickle_initializer(
-    pickler: Callable[..., Pickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
+    pickler: type[BulkPickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
 ) -> bytes:
     function, args = value
     return pickler(known, inspect).dumps((functools.partial(function, *args), None))

@@ -57,6 +57,12 @@ def test_sets_keep_their_order_whatever_their_history(convert):
         assert hash(frozenset(new)) == hash(frozenset(old))
 
 
+def test_a_string_in_a_subclass_keeps_its_identity():
+    name = "APPEND".lower()  # an equal string is interned
+    name, (member,) = copy((name, Tags([name])))
+    assert member is name
+
+
 def test_subclasses_keep_their_attributes_and_their_own_reductions():
     sets = [Tags([7, 15]), FrozenTags([7, 15]), Labelled("", [7, 15])]
     for one in sets:
