@@ -7,6 +7,7 @@ only its own root.
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
@@ -258,9 +259,9 @@ class ApiHttp:
         import httpx
 
         # httpx would parse the URL again to join it to the root's, and again to add the query.
-        url = f"{self.url.rstrip('/')}/{path.lstrip('/')}"
+        url = path if re.match("https?://", path) else f"{self.url.rstrip('/')}/{path.lstrip('/')}"
         if (params := options.pop("params", None)) is not None:
-            url = f"{url.partition('?')[0]}?{httpx.QueryParams(params)}".removesuffix("?")
+            url = f"{re.split('[?#]', url)[0]}?{httpx.QueryParams(params)}".removesuffix("?")
         request = http.build_request(method, url, **options)
         if request.content:
             timeout_s = self._timeout_s + transfer_time_s(len(request.content))
