@@ -286,9 +286,9 @@ print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "
 
 def test_the_pool_names_a_changed_file_that_only_a_subprocess_has_opened(caller):
     source = """
-import os, pathlib, swarm
+import pathlib, subprocess, swarm
 def read(name):
-    return open(name).read() + os.popen("name=settings; cat $name.ini").read()
+    return open(name).read() + subprocess.getoutput("name=settings; cat $name.ini")
 print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
 pathlib.Path("report").write_text("done")
 """
