@@ -6,6 +6,7 @@ The sender takes whatever has accumulated during its previous request, so calls 
 from __future__ import annotations
 
 import concurrent.futures.thread  # noqa: F401 -- see the end of this module
+import contextlib
 import os
 import threading
 import time
@@ -496,5 +497,6 @@ def _disown_all() -> None:
 
 # As with the standard executors, a program waits for its calls. The local worker lives only as long as a thread of a
 # ThreadPoolExecutor, which is stopped before atexit handlers run. This hook runs before that one.
-threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
+with contextlib.suppress(RuntimeError):  # a drop-in may first need workers while its own hook waits for the calls
+    threading._register_atexit(_finish_at_exit)  # type: ignore[attr-defined]
 os.register_at_fork(after_in_child=_disown_all)  # a fork has none of their threads

@@ -80,6 +80,24 @@ def test_a_pool_is_replaced_only_on_request_and_keeps_its_rules(run, source, lib
     assert "because" not in messages
 
 
+def test_workers_are_sought_for_calls_that_outlast_the_script(run):
+    source = """
+        import concurrent.futures, os, time
+
+        def wait_for_message():
+            while not os.path.getsize("messages"):
+                time.sleep(0.05)
+
+        os.dup2(os.open("messages", os.O_WRONLY | os.O_CREAT), 2)
+        executor = concurrent.futures.ProcessPoolExecutor(2)
+        for _ in range(12):
+            future = executor.submit(wait_for_message)
+        future.add_done_callback(lambda _: print(open("messages").read()))
+    """
+    output, _ = run(source, "--with-local")
+    assert output[0] == "Calls run on this machine until the root answers:"
+
+
 def test_a_pool_with_other_rules_stays_and_says_why(run):
     source = """
         import dill, multiprocess
