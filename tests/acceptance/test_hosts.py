@@ -355,11 +355,12 @@ ROWS = [1.0, math.nan]
 given = None
 def start(*values):
     global given
-    given = [list(values[0]), math.nan in values[1]]
+    given = [list(values[0]), math.nan in values[1], values[0] is WORDS]
+    values[1].append(2.0)
 def describe(_):
     # The order of a literal also depends on whether any imported module has interned its strings.
     literals = list({16, 8, 0}), [word for word in {"qz1", "qz2", "qz3", "qz4", "qz5", "qz6", "qz7", "qz8", "qz9"}]
-    return list(WORDS), math.nan in ROWS, list(tables.NUMBERS), given, literals
+    return list(WORDS), math.nan in ROWS, len(ROWS), list(tables.NUMBERS), given, literals
 if __name__ == "__main__":
     for method in ("fork", "spawn"):
         with multiprocessing.get_context(method).Pool(2, start, (WORDS, ROWS)) as pool:

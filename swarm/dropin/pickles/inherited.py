@@ -49,7 +49,7 @@ class _StepPickler(BulkPickler):
 
 
 class InheritedPickler(_StepPickler):
-    """A pickler of a layer's steps, or of an initializer."""
+    """A pickler of a layer's steps."""
 
     def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._replacements: Final[dict[int, _Replacement]] = {}

@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, cast
 
+from swarm.content.dropin_format import RUNNER
 from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import is_named_type
 from swarm.dropin.encoding.pickling import (
@@ -56,8 +57,8 @@ class Global(NamedTuple):
         return self.name if self.module == MAIN else f"{self.module}.{self.name}"
 
 
-#: It stands for the pool's initializer and its arguments.
-INITIALIZER: Final = Global(MAIN, "the initializer")
+#: It stands for the pool's initializer and its arguments. Workers keep them out of the program's modules.
+INITIALIZER: Final = Global(RUNNER.module, "the initializer")
 
 
 class Reading(NamedTuple):

@@ -48,7 +48,6 @@ from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, 
 from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
-from swarm.dropin.pickles.inherited import InheritedPickler
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
@@ -177,6 +176,7 @@ class State:
         #: The names in the quoted annotations of the main module's definitions.
         self._quoted: Final[set[str]] = set()
         self._is_complete = True
+        self._is_initializer_due = False
         #: The globals of the main module that a process gets by running its statements.
         self._unpicklable: Final[dict[str, object]] = {}
         #: The names that those statements bind.
@@ -256,10 +256,19 @@ class State:
 
     def pickle_initializer(self) -> bytes:
         """Return the part that calls the initializer. The errors of the pickler pass through."""
-        form = functools.partial(_pickle_initializer, InheritedPickler if self.snapshot.is_inherited else BulkPickler)
-        data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, form)
+        data = self._read_for_workers(INITIALIZER, self.snapshot.initializer, _pickle_initializer)
         self._search_branch = None
         return data
+
+    def inherit_initializer(self) -> bytes:
+        """Add the initializer to the next layer, and return the part that calls it from there.
+
+        In a fork, its arguments can share objects with the globals. Separate pickles would make two copies of those.
+        """
+        self._is_initializer_due = True
+        pair = Reduced(getattr, (Reduced(importlib.import_module, (INITIALIZER.module,)), INITIALIZER.name))
+        function = Reduced(eval, ("partial(pair[0], *pair[1])", {"partial": functools.partial, "pair": pair}))
+        return Pickler({}).dumps((function, None))
 
     def preview(self, key: Global, value: object) -> bytes | None:
         """Return a global's pickle, if it has one, without adding what it uses."""
@@ -386,6 +395,10 @@ class State:
         steps = {key: (layers.set_global, (*key, value)) for key, value in values.items()}
         options = list(self._take_options())
         self._skipped.extend([*steps.values(), *options])
+        if self._is_initializer_due:
+            self._is_initializer_due = False
+            values = {**values, INITIALIZER: self.snapshot.initializer}
+            steps[INITIALIZER] = layers.set_global, (*INITIALIZER, self.snapshot.initializer)
         if not self._uses_keeper:
             return self._pickle_here([*steps.values(), *options], prefix)
         self._layer_branch = self._layer_branch or self.snapshot.keep().branch()
@@ -716,11 +729,9 @@ def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any
     return _Describer(known, inspect).dumps(value)
 
 
-def _pickle_initializer(
-    pickler: type[BulkPickler], value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]
-) -> bytes:
+def _pickle_initializer(value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
     function, args = value
-    return pickler(known, inspect).dumps((functools.partial(function, *args), None))
+    return BulkPickler(known, inspect).dumps((functools.partial(function, *args), None))
 
 
 def _may_change(key: Global, value: object) -> bool:

@@ -25,6 +25,7 @@ from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorker
 from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.names import name_program
+from swarm.dropin.pickles.digests import digest_stable
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Copies, Part, Parts, are_plain
@@ -250,11 +251,18 @@ class Sender:
         if self._pool.processes.initializer is None or self._initializer is not None or self.swarm.is_fork:
             self._send_layers(name)
             return
-        part = self._parts.find(self._pickle_initializer(self._state))
-        self.swarm.check(part.read() if part.upload is None else b"", "the initializer")
+        part = self._build_initializer()
         self._send_layers(name)
         self._upload(part, MIN_PART_BYTES)
         self._initializer = part
+
+    def _build_initializer(self) -> Part:
+        data = self._pickle_initializer(self._state)
+        self.swarm.check(data, "the initializer")
+        if not self._state.snapshot.is_inherited:
+            return self._parts.find(data)
+        reference = self._state.inherit_initializer()
+        return Part(digest_stable(data), reference, len(reference))
 
     def _pickle_initializer(self, state: State) -> bytes:
         try:
