@@ -261,7 +261,7 @@ def test_results_are_reused_only_while_their_worker_is_trusted(caller):
 
 def test_a_fork_depends_on_its_caches_and_mapped_files_but_not_on_temporary_ones(caller):
     source = """
-import functools, numpy, os, pathlib, subprocess, swarm, tempfile
+import functools, numpy, os, pathlib, swarm, tempfile
 @functools.cache
 def read(path):
     return path.read_text()
@@ -270,7 +270,7 @@ MAPPED = numpy.memmap("mapped", mode="r")
 def combine(bound, kind):
     with tempfile.TemporaryDirectory() as directory:
         os.system(f"cat 'in command' >{directory}/copy")
-        copy = pathlib.Path(directory, "copy").read_text() + subprocess.getoutput(f"cat {bound}*")
+        copy = pathlib.Path(directory, "copy").read_text() + os.popen(f"cat {bound}*").read()
     copy += str(sum([entry.stat().st_size for entry in os.scandir("listed")]) or "")
     return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
 print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
@@ -286,9 +286,9 @@ print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "
 
 def test_the_pool_names_a_changed_file_that_only_a_subprocess_has_opened(caller):
     source = """
-import pathlib, subprocess, swarm
+import os, pathlib, swarm
 def read(name):
-    return open(name).read() + subprocess.getoutput("name=settings; cat $name.ini")
+    return open(name).read() + os.popen("name=settings; cat $name.ini").read()
 print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
 pathlib.Path("report").write_text("done")
 """

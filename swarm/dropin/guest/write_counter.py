@@ -11,6 +11,7 @@ import contextlib
 import functools
 import io
 import logging
+import os
 import posix
 import re
 import socket
@@ -55,6 +56,8 @@ class WriteCounter:
         self._known_bytes = 0.0
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
+        #: What has been read from each command of ``os.popen``, until the kernel adds its writes to this process's.
+        self._output_bytes: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDictionary()
         self._has_other_database = False
         self._has_tls = False
 
@@ -69,6 +72,8 @@ class WriteCounter:
             return outputs
 
         subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
+        watch_method(os._wrap_close, "__init__", self._watch_output)
+        watch_method(subprocess.Popen, "_handle_exitstatus", self._add_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
         watch_method(socket.socket, "__init__", self._watch_tls)  # importing ssl now would be slow
@@ -149,6 +154,29 @@ class WriteCounter:
     def _add(self, inode: int, size_bytes: int) -> None:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
+
+    def _watch_output(self, _wrapper: object, stream: Any, process: object) -> None:
+        """Count what is read from the result of ``os.popen``."""
+        raw = stream.buffer.raw
+        get_raw = weakref.ref(raw)  # a cycle would delay its closing
+        get_process = weakref.ref(process)
+        self._output_bytes[process] = 0
+
+        def read(method: Callable[..., Any], *args: object) -> Any:
+            result = method(get_raw(), *args)
+            size_bytes = len(result) if isinstance(result, bytes) else result or 0
+            if (command := get_process()) in self._output_bytes:
+                self._output_bytes[command] += size_bytes
+            else:
+                self._known_bytes += size_bytes
+            return result
+
+        raw.readall = functools.partial(read, type(raw).readall)
+        raw.readinto = functools.partial(read, type(raw).readinto)
+
+    def _add_output(self, process: object, *_args: object, **_options: object) -> None:
+        """Count the output of a command that has just been reaped. If it was not closed, that can be a task later."""
+        self._known_bytes += self._output_bytes.pop(process, 0)
 
     def _derive(self, base: Any) -> Any:
         """Return a subclass whose methods are measured, because those of SQLite's classes cannot be replaced."""
