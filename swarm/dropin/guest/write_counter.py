@@ -11,6 +11,7 @@ import contextlib
 import functools
 import io
 import logging
+import math
 import os
 import posix
 import re
@@ -36,6 +37,8 @@ __all__: list[str] = []
 _ORIGINALS: Final = (posix.fstat, posix.write, io.FileIO.write)
 #: The time that reading the kernel's count takes twice.
 _MEASUREMENT_S: Final = 6e-6
+#: A command that has closed its output is almost always about to exit.
+_COMMAND_EXIT_S: Final = 0.5
 _SQLITE_METHODS: Final = ("__exit__", "close", "commit", "execute", "executemany", "executescript", "rollback")
 #: These statements let SQLite write to a file to which the call has not connected.
 _OTHER_DATABASE: Final = re.compile(r"\b(attach|vacuum\b[^;]*\binto)\b", re.IGNORECASE)
@@ -56,8 +59,7 @@ class WriteCounter:
         self._known_bytes = 0.0
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
-        #: What has been read from each command of ``os.popen``, until the kernel adds its writes to this process's.
-        self._output_bytes: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDictionary()
+        self._earlier_commands: set[int] = set()
         self._has_other_database = False
         self._has_tls = False
 
@@ -73,7 +75,6 @@ class WriteCounter:
 
         subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
         watch_method(os._wrap_close, "__init__", self._watch_output)
-        watch_method(subprocess.Popen, "_handle_exitstatus", self._add_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
         watch_method(socket.socket, "__init__", self._watch_tls)  # importing ssl now would be slow
@@ -86,10 +87,13 @@ class WriteCounter:
     def start_task(self) -> None:
         self.by_inode.clear()
         self.compiled_bytes = 0
+        self._earlier_commands = _reap_abandoned()
         self._known_bytes = count_written_bytes()
 
     def count_unknown(self) -> float:
         """Return the rest of what the process and its finished commands have written during the task, or NaN."""
+        if _reap_abandoned() - self._earlier_commands:
+            return math.nan  # the kernel adds a command's writes only when it is reaped
         return count_written_bytes() - self._known_bytes
 
     def add_version(self, version: Identity) -> None:
@@ -155,28 +159,32 @@ class WriteCounter:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
 
-    def _watch_output(self, _wrapper: object, stream: Any, process: object) -> None:
-        """Count what is read from the result of ``os.popen``."""
+    def _watch_output(self, _wrapper: object, stream: Any, process: subprocess.Popen[str]) -> None:
+        """Count the output of ``os.popen``, and reap the command at its end. Few programs close that stream."""
         raw = stream.buffer.raw
+        descriptor = raw.fileno()
+        base = type(raw)
         get_raw = weakref.ref(raw)  # a cycle would delay its closing
         get_process = weakref.ref(process)
-        self._output_bytes[process] = 0
 
-        def read(method: Callable[..., Any], *args: object) -> Any:
-            result = method(get_raw(), *args)
-            size_bytes = len(result) if isinstance(result, bytes) else result or 0
-            if (command := get_process()) in self._output_bytes:
-                self._output_bytes[command] += size_bytes
-            else:
-                self._known_bytes += size_bytes
-            return result
+        def count(size_bytes: int, *, is_last: bool) -> None:
+            self._known_bytes += size_bytes
+            if is_last and (command := get_process()):
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    command.wait(_COMMAND_EXIT_S)
 
-        raw.readall = functools.partial(read, type(raw).readall)
-        raw.readinto = functools.partial(read, type(raw).readinto)
+        def readall() -> bytes:
+            data: bytes = base.readall(get_raw())
+            count(len(data or b""), is_last=os.get_blocking(descriptor))
+            return data
 
-    def _add_output(self, process: object, *_args: object, **_options: object) -> None:
-        """Count the output of a command that has just been reaped. If it was not closed, that can be a task later."""
-        self._known_bytes += self._output_bytes.pop(process, 0)
+        def readinto(buffer: memoryview) -> int | None:
+            size_bytes: int | None = base.readinto(get_raw(), buffer)
+            count(size_bytes or 0, is_last=size_bytes == 0)
+            return size_bytes
+
+        raw.readall = readall
+        raw.readinto = readinto
 
     def _derive(self, base: Any) -> Any:
         """Return a subclass whose methods are measured, because those of SQLite's classes cannot be replaced."""
@@ -226,3 +234,8 @@ class WriteCounter:
                 raise
 
         return measured
+
+
+def _reap_abandoned() -> set[int]:
+    """Reap the commands that the program has dropped without waiting, and return the IDs of those that still run."""
+    return {command.pid for command in list(vars(subprocess)["_active"]) if command.poll() is None}

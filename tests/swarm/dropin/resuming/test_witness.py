@@ -170,7 +170,6 @@ KNOWN_WRITES = [
     "numpy.memmap('mapped', mode='w+', shape=2_000_000)[:] = 1",
     "subprocess.check_output(['cat'], input='\u00e9', encoding='utf-8')",
     "pipe = os.popen('cat main.py'); pipe.readline(); pipe.read(); pipe.close()",
-    "pipe = os.popen('echo 1'); pipe._proc.wait(); list(pipe)",
     "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected')",
     "run_sql('create table if not exists a (b); insert into a values (1)')",
     "with tempfile.TemporaryFile() as file: file.write(b'text')",
@@ -201,9 +200,16 @@ def test_one_byte_in_an_unknown_file_prevents_reuse_whatever_else_a_call_writes(
     assert load(records).is_complete(last)
 
 
-def test_the_output_of_a_command_counts_for_the_task_that_waits_for_it(record):
-    tasks = load([Started(0, {}), *record("pipe = os.popen('echo 1'); pipe.read()", "pipe.close()")])
-    assert [tasks.is_complete(("job", number)) for number in range(2)] == [True, True]
+def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("FAR", str(tmp_path_factory.mktemp("elsewhere") / "file"))
+    calls = [
+        "os.popen('echo 1; exec >&-; sleep 0.02; echo 1 > $FAR').read()",
+        "subprocess.Popen('read line; echo 1 > $FAR', shell=True, stdin=subprocess.PIPE)",
+        "os.popen('echo 1').read()",
+        "list(os.popen('echo 1'))",
+    ]
+    tasks = load([Started(0, {}), *record(*calls)])
+    assert [tasks.is_complete(("job", number)) for number in range(4)] == [False, False, True, True]
 
 
 def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
