@@ -378,6 +378,29 @@ def test_sets_and_nans_in_globals_are_as_in_the_standard_pools(caller):
     assert done.stdout == expected.stdout
 
 
+READS_ARGUMENTS = """
+import multiprocessing, sys
+class Options:
+    def __init__(self):
+        self.words = sys.argv[1:]
+    def __reduce__(self):
+        return Options, ()
+def start(options):
+    global given
+    given = options
+def describe():
+    return OPTIONS.words, given.words
+OPTIONS = Options()
+print(multiprocessing.Pool(2, start, [Options()]).apply(describe))
+"""
+
+
+def test_values_have_the_command_line_while_they_are_loaded(caller):
+    done = run(caller, "--on", HERE, "--no-local", "options.py", "fast", files={"options.py": READS_ARGUMENTS})
+    assert "1 call ran on" in done.stderr
+    assert done.stdout == "(['fast'], ['fast'])\n"
+
+
 TWO_NAMES = """
 import math, joblib, tables
 from tables import FIRST, SECOND

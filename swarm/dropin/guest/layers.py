@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import CodeType, SimpleNamespace
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
 from swarm.content.dropin_format import pin
 from swarm.dropin.encoding.pickling import MAIN
@@ -48,11 +48,15 @@ class LayerReader:
     def __init__(self, number: int) -> None:
         self.number = number
         self.count = 0
-        self._file: BinaryIO = io.BytesIO()
+        self._file: io.BufferedIOBase = io.BytesIO()
         self._unpickler: Final = pickle.Unpickler(self)  # noqa: S301 -- this process runs the requester's code anyway
 
     def read(self, size: int) -> bytes:
         return self._file.read(size)
+
+    def readinto(self, buffer: memoryview) -> int:
+        """Without this method, the unpickler would make a second copy of each large value."""
+        return self._file.readinto(buffer)
 
     def readline(self) -> bytes:
         return self._file.readline()
@@ -189,5 +193,5 @@ def check_global(module: str, name: str, kind: str) -> None:
         )
 
 
-def _open(source: Source) -> BinaryIO:
+def _open(source: Source) -> io.BufferedIOBase:
     return source.open("rb") if isinstance(source, Path) else io.BytesIO(source)

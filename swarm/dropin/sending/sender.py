@@ -15,6 +15,7 @@ from swarm.content.call_values import InputFile
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin import reasons
 from swarm.dropin.checking.process_ids import relies_on_process_id
+from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.dropin.guest import runner
@@ -278,6 +279,7 @@ class Sender:
         if self._is_interrupted:
             raise ConfigurationError("the pool was interrupted while it read the globals; create a new one")
         self._is_interrupted = True
+        position = len(self._unsent)
         self._unsent += filter(None, [self._state.take_layer()])
         if self._imitation is not None:
             self._imitation.check_calls()
@@ -285,9 +287,9 @@ class Sender:
         self._is_interrupted = False
         if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
             self._has_arguments = True
-            step = self._state.pickle_step(runner.set_global, "sys", "argv", sys.argv)
+            step = pickle_alone(runner.set_global, ("sys", "argv", sys.argv))
             self.swarm.check(step, "the command line")
-            self._unsent.append(Layer(step, ["sys.argv"], []))
+            self._unsent.insert(position, Layer(step, ["sys.argv"], []))  # loading a value may read them
         self.count_processes()  # nothing is sent without both consents
         self.swarm.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
         if self._imitation is not None:
