@@ -74,10 +74,11 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
         return run_alone(name_sandbox)
     print(json.dumps([run_as(key) for key in sys.stdin.read().split()]))
     """
-    keys = [caller.lab.keys[name] for name in ("alice", "bob", "alice")]
+    # Bob is last, because a sandbox waits only a few seconds for its next pool, and his may take longer to start.
+    keys = [caller.lab.keys[name] for name in ("alice", "alice", "bob")]
     process = caller.start(SWARM, "python", "-c", PREAMBLE + textwrap.dedent(source))
     output, errors = process.communicate(" ".join(keys))
-    alice, bob, alice_again = json.loads(output or pytest.fail(errors))
+    alice, alice_again, bob = json.loads(output or pytest.fail(errors))
     assert alice == alice_again != bob
     jobs = [next(iter(caller.lab.connect(name).jobs())) for name in ("alice", "bob")]
     tasks = [next(iter(caller.lab.connect(job.owner).tasks(job=job.id))) for job in jobs]
