@@ -430,6 +430,26 @@ with multiprocessing.Pool(2) as pool:
 """
 
 
+ALIASES = """
+import multiprocessing
+ROWS = [1]
+SAVED = {}
+def count():
+    return len(ROWS), len(SAVED)
+print(multiprocessing.Pool(2, list.append, ({}, 2)).apply(count))
+"""
+
+
+def test_calls_run_again_once_a_copy_replaces_a_shared_object(caller):
+    def resume(saved, argument):
+        return run(caller, "--local", "--resume", "aliases.py", files={"aliases.py": ALIASES.format(saved, argument)})
+
+    assert resume("ROWS", "ROWS").stdout == "(2, 2)\n"
+    assert "Reused the result" in resume("ROWS", "ROWS").stderr
+    assert resume("list(ROWS)", "ROWS").stdout == "(2, 1)\n"
+    assert resume("list(ROWS)", "list(ROWS)").stdout == "(1, 1)\n"
+
+
 def test_a_resumed_run_calls_a_deleted_output_missing(caller):
     run(caller, "--local", "writer.py", files={"writer.py": WRITER})
     (caller.directory / "second").unlink()
