@@ -167,6 +167,32 @@ def test_resuming_compares_fetched_files_and_restores_outputs(caller):
     assert "3 of 4" in done.stderr
 
 
+REREADER = """
+import multiprocessing, pathlib
+
+def copy(number, _opaque):
+    path = pathlib.Path(f"out/{number}")
+    path.write_text(pathlib.Path("text").read_text() * number)
+    return path.read_text()
+
+with multiprocessing.Pool(2) as pool:
+    print(*(pool.apply(copy, (number, bytearray())) for number in (1, 2, 3)))
+"""
+
+
+def test_resuming_ignores_the_outputs_that_earlier_calls_of_a_process_have_read_back(caller):
+    arguments = ("--on", "box", "--no-local", "rereader.py")
+    (caller.directory / "out").mkdir(exist_ok=True)
+    run(caller, *arguments, files={"rereader.py": REREADER, "text": "a"})
+
+    unchanged = run(caller, "--resume", *arguments)
+    edited = run(caller, "--resume", *arguments, files={"text": "b"})
+    caller.take_files()
+
+    assert (unchanged.stdout, edited.stdout) == ("a aa aaa\n", "b bb bbb\n")
+    assert "3 of 3" in unchanged.stderr
+
+
 READER = """
 import multiprocessing, subprocess, sys
 

@@ -281,7 +281,9 @@ class History:
     def is_as_written(self, call: int, name: str) -> bool:
         """Return whether a path still has the version that a call of an earlier run has given it."""
         path = os.fsencode(name)
-        versions = [one.identity for one in self._by_author.get(call, ()) if one.path == path and one.identity]
+        events = [one for one in self._by_author.get(call, ()) if one.path == path]
+        events += self._by_path.get(path, [])[-1:]  # reusing the call writes its files again
+        versions = [one.identity for one in events if one.author == call and one.identity]
         return bool(versions) and versions[-1].has_stamp(identify(path, math.inf))
 
     def check_appends(self, call: int) -> None:

@@ -80,6 +80,8 @@ class EarlierResults:
         self._outcomes: Final[LRUCache[TaskKey, Outcomes | None]] = LRUCache(_CACHED_RESULTS)
         self._trust: Final = _TrustCheck(self._client) if swarm.job_options.trusted_only else None
         self._objections: Final[dict[TaskKey, str]] = {}
+        #: The valid call that has written each fetched path, by the run and the path.
+        self._writers: Final[dict[tuple[int, str], int]] = {}
         with _lock:
             for job in recorder.runs.jobs - _jobs:
                 with contextlib.suppress(ApiError):  # it has been deleted, or belongs to another root
@@ -140,14 +142,25 @@ class EarlierResults:
         return None
 
     def _check_fetched(self, call: Call, attempt: Attempt, outcomes: Outcomes) -> str | None:
-        """Compare the files that an added host has fetched. The call's own changes do not count."""
+        """Compare the files that an added host has fetched. The call's own changes do not count.
+
+        Nor do those of a valid call of the same run that has created a missing path. The later calls of its process
+        inherit its uses, and would otherwise run again because it has read its own output.
+        """
         if (fetched := outcomes.list_fetched(attempt.offset)) is None:
             return "their host could not record which files they used"
+        history = self._recorder.runs.history
+        writers = {}
         for path, use, version in fetched:
-            if not is_unchanged(path, use, version):
-                with LOCK:
-                    if not self._recorder.runs.history.is_as_written(call.id, path):
-                        return f"{escape_line(show_path(path))} has changed"
+            if is_unchanged(path, use, version):
+                continue
+            key = (attempt.run, path)
+            with LOCK:
+                if history.is_as_written(call.id, path):
+                    writers[key] = call.id
+                elif version.mode or key not in self._writers or not history.is_as_written(self._writers[key], path):
+                    return f"{escape_line(show_path(path))} has changed"
+        self._writers.update(writers)
         return None
 
     def _fetch(self, route: PickledRoute, task: TaskKey) -> Outcomes | None:
