@@ -59,7 +59,7 @@ class WriteCounter:
         self._known_bytes = 0.0
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
-        self._earlier_commands: set[int] = set()
+        self._commands: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
         self._has_other_database = False
         self._has_tls = False
 
@@ -74,6 +74,7 @@ class WriteCounter:
             return outputs
 
         subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
+        watch_method(subprocess.Popen, "_close_pipe_fds", self._add_command)  # it is called once a command has started
         watch_method(os._wrap_close, "__init__", self._watch_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
@@ -87,12 +88,11 @@ class WriteCounter:
     def start_task(self) -> None:
         self.by_inode.clear()
         self.compiled_bytes = 0
-        self._earlier_commands = _reap_abandoned()
         self._known_bytes = count_written_bytes()
 
     def count_unknown(self) -> float:
         """Return the rest of what the process and its finished commands have written during the task, or NaN."""
-        if _reap_abandoned() - self._earlier_commands:
+        if self._has_running_command():
             return math.nan  # the kernel adds a command's writes only when it is reaped
         return count_written_bytes() - self._known_bytes
 
@@ -158,6 +158,14 @@ class WriteCounter:
     def _add(self, inode: int, size_bytes: int) -> None:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
+
+    def _add_command(self, command: subprocess.Popen[Any], *_descriptors: int) -> None:
+        self._commands[command.pid] = command
+
+    def _has_running_command(self) -> bool:
+        """Reap the commands that have ended, and return whether one remains. ``subprocess`` keeps abandoned ones."""
+        commands = (reference() for reference in self._commands.valuerefs())
+        return any(command is not None and command.poll() is None for command in commands)
 
     def _watch_output(self, _wrapper: object, stream: Any, process: subprocess.Popen[str]) -> None:
         """Count the output of ``os.popen``, and reap the command at its end. Few programs close that stream."""
@@ -234,8 +242,3 @@ class WriteCounter:
                 raise
 
         return measured
-
-
-def _reap_abandoned() -> set[int]:
-    """Reap the commands that the program has dropped without waiting, and return the IDs of those that still run."""
-    return {command.pid for command in list(vars(subprocess)["_active"]) if command.poll() is None}

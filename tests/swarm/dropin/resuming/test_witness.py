@@ -204,12 +204,16 @@ def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_fa
     monkeypatch.setenv("FAR", str(tmp_path_factory.mktemp("elsewhere") / "file"))
     calls = [
         "os.popen('echo 1; exec >&-; sleep 0.02; echo 1 > $FAR').read()",
-        "subprocess.Popen('read line; echo 1 > $FAR', shell=True, stdin=subprocess.PIPE)",
         "os.popen('echo 1').read()",
         "list(os.popen('echo 1'))",
+        "helper = subprocess.Popen('sh', bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)",
+        "os.write(helper.stdin.fileno(), b'echo 1 > $FAR; echo\\n'); helper.stdout.readline()",
+        "helper.communicate()",
+        "pass",
+        "subprocess.Popen('read line; echo 1 > $FAR', shell=True, stdin=subprocess.PIPE)",
     ]
     tasks = load([Started(0, {}), *record(*calls)])
-    assert [tasks.is_complete(("job", number)) for number in range(4)] == [False, False, True, True]
+    assert [number for number in range(len(calls)) if tasks.is_complete(("job", number))] == [1, 2, 6]
 
 
 def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
