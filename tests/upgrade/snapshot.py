@@ -14,6 +14,7 @@ from sqlalchemy import text
 
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
+from swarm.wire.tasks import DEFAULT_EXPIRY_S
 
 #: Fields that change when a task's retry becomes due.
 RETRY_FIELDS: Final = ("status", "not_before")
@@ -53,11 +54,15 @@ class Snapshot:
 
 
 def skip_downtime(location: str) -> None:
-    """Make a recorded ledger look as if its root had just stopped, so that a new root moves none of its deadlines."""
+    """Make a recorded ledger look as if its root had just stopped, so that a new root moves none of its deadlines.
+
+    Most have their deadlines a century ahead. In the others, tasks would expire unless the root noticed its downtime.
+    """
     engine = open_engine(location)
     with engine.begin() as connection:
-        connection.execute(text("DELETE FROM counters WHERE name = 'ledger_time'"))  # stored since format 5
-        connection.execute(text("INSERT INTO counters VALUES ('ledger_time', :now)"), {"now": int(time.time())})
+        if connection.scalar(text("SELECT max(expires_at) FROM tasks")) > time.time() + DEFAULT_EXPIRY_S:
+            connection.execute(text("DELETE FROM counters WHERE name = 'ledger_time'"))  # stored since format 5
+            connection.execute(text("INSERT INTO counters VALUES ('ledger_time', :now)"), {"now": int(time.time())})
     engine.dispose()
 
 

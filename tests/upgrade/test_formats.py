@@ -9,6 +9,7 @@ import os
 import re
 import sqlite3
 import tarfile
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -61,6 +62,7 @@ def _restore(dump: Path, database: str) -> None:
     restore(engine, dump)
     with engine.begin() as connection:  # the recorded yearly schedule has become due since, and would add a job
         connection.exec_driver_sql("UPDATE schedules SET wake_at = wake_at + 1e9")
+        connection.exec_driver_sql("UPDATE job_cookies SET saved_at = saved_at + 1e9")  # they expire after a year
     engine.dispose()
 
 
@@ -71,7 +73,13 @@ def _start_root(scene: Scene, home: Path, *options: str) -> Root:
 
 def _check_responses(root: Root, home: Path) -> None:
     for path, expected in json.loads((home / "responses.json").read_text()).items():
-        assert without_new_fields(root.api.call("GET", path).ok(), expected) == expected, path
+        response = without_new_fields(root.api.call("GET", path).ok(), expected)
+        if path == "/v1/tasks":
+            for task, before in zip(response["items"], expected["items"], strict=True):
+                # The root extends the deadlines of unfinished jobs by its downtime.
+                extension_s = task.pop("expires_at") - before.pop("expires_at")
+                assert 0 <= extension_s <= max(0, time.time() - before["created_at"])
+        assert response == expected, path
 
 
 def _check_resume(scene: Scene, home: Path, shop: recorded.Shop, release: str, *options: str) -> None:
