@@ -433,9 +433,9 @@ with multiprocessing.Pool(2) as pool:
 ALIASES = """
 import multiprocessing
 ROWS = [1]
-SAVED = {}
+SAVED = dict(rows={})
 def count():
-    return len(ROWS), len(SAVED)
+    return len(ROWS), len(SAVED["rows"])
 print(multiprocessing.Pool(2, list.append, ({}, 2)).apply(count))
 """
 

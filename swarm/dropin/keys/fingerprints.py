@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 import functools
 import os
 import pickle
@@ -12,7 +11,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.content.locations import Location
-from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.recorder import digest_value
@@ -72,8 +70,8 @@ def list_dependencies(
         values["the command line"] = sys.argv
     if is_fork:
         values["the seed of NumPy"] = read_seeded_state()
-    if aliases := _list_aliases(state, pool):
-        values["the sharing of objects between globals"] = aliases
+    if state.sharing.digest and pool.recorder.runs.uses_blake3:  # the keys of older runs lack this
+        values["the sharing of objects between globals"] = state.sharing.digest
     modules = frozenset(state.modules)
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())
@@ -85,19 +83,6 @@ def list_dependencies(
             values[f"the package {module.distribution.name}"] = module.distribution.version
     values |= {escape_line(show_path(file)): _digest_file(file) for file in files}
     return {name: digest_value(value) for name, value in values.items()} | state.fingerprints
-
-
-def _list_aliases(state: State, pool: PoolSettings) -> list[list[str]]:
-    """Return the names of each mutable object that has several. Its digests would equal those of copies."""
-    values = {str(key): value for key, value in state.values.copy().items()}
-    if pool.processes.is_fork and isinstance(pool.processes.initargs, tuple | list):  # an iterator would be used up
-        values |= {f"initargs[{index}]": value for index, value in enumerate(pool.processes.initargs)}
-    names = collections.defaultdict(list)
-    for name in sorted(values):
-        kind = type(values[name])
-        if kind.__hash__ is None or is_own(kind.__module__):
-            names[id(values[name])].append(name)
-    return [group for group in names.values() if len(group) > 1]
 
 
 def list_imported(names: Iterable[str]) -> list[Module]:

@@ -177,24 +177,24 @@ class Snapshot:
         self._known.update((name, self.namespaces[MAIN].get(name)) for name in known)
         sys.setrecursionlimit(2 * self._recursion_limit)  # the table of a set adds levels to the first, ordinary pickle
         self._pickler = self._pickler or self.create_pickler(self._known, _adopt_id)
-        return self._pickler.dumps_all([(set_global, (*key, self._get(key))) for key in keys], prefix, suffix)
+        return self._pickler.dumps_all([(set_global, (*key, self.get_value(key))) for key in keys], prefix, suffix)
 
     def _read_harmless(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading | None:
-        if is_harmless(self._get(key), self.list_known(key), check_portable):
+        if is_harmless(self.get_value(key), self.list_known(key), check_portable):
             return self._read(key, form, class_ids)
         return None
 
     def _read(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading:
         _class_ids.update(class_ids)
-        return _record(self._get(key), self.list_known(key), form)
+        return _record(self.get_value(key), self.list_known(key), form)
 
     def _has(self, key: Global) -> bool:
         with contextlib.suppress(Exception):  # a descriptor may raise anything
-            self._get(key)
+            self.get_value(key)
             return True
         return False
 
-    def _get(self, key: Global) -> object:
+    def get_value(self, key: Global) -> object:
         if key == INITIALIZER:
             return self.initializer
         first, *path = key.name.split(".")

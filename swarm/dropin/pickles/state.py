@@ -50,6 +50,7 @@ from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
+from swarm.dropin.pickles.sharing import Sharing
 from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError
@@ -105,6 +106,7 @@ class State:
         names: The names that occur in the program's code among them.
         words: Its words, in capitals, including those in strings.
         fingerprints: The digest of each value that they use, by its description.
+        sharing: The objects that those values have in common.
         generators: The globals among those that generate random numbers.
         values: The globals that have been found.
         changed: Those that a new fork would have with another value than the first ones, if the pool makes any.
@@ -134,6 +136,7 @@ class State:
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
+        self.sharing: Final = Sharing(self.snapshot)
         self.generators: Final[set[str]] = set()
         self.values: Final[dict[Global, object]] = {}
         self.changed: Final[list[Global]] = []
@@ -295,7 +298,7 @@ class State:
                 (values if self._try_pickling(key, value) else failures)[key] = value
             else:
                 submodules += self._follow_attributes()
-        self._search_branch = None
+        self._end_search()
         if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
             raise NeedsThisMachine(reasons.SHARED_MEMORY)
         steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
@@ -319,7 +322,7 @@ class State:
                 self.fingerprints[describe_global(key, value)] = self._digest(key, value)
             else:
                 list(self._follow_attributes())
-        self._search_branch = None
+        self._end_search()
         list(self._take_options())
 
     def has_new_definitions(self, names: Container[str]) -> bool:
@@ -373,6 +376,12 @@ class State:
         if isinstance(reading.result, Exception):
             raise copy.copy(reading.result)  # the original would form a cycle with this frame
         return reading.result
+
+    def _end_search(self) -> None:
+        gives_keys = self._origin is None or (self._is_checked and not self._is_late)
+        if gives_keys:
+            self.sharing.update(self.values, self._search_branch)
+        self._search_branch = None
 
     def _get_search_branch(self) -> Fork:
         self._search_branch = self._search_branch or self.snapshot.keep().branch()

@@ -1,0 +1,60 @@
+"""The digest of the objects that globals share."""
+
+import pytest
+
+from swarm.dropin.pickles.sharing import Sharing
+from swarm.dropin.pickles.snapshot import Global, Snapshot
+
+PRELUDE = """
+import collections, copy, functools, numpy, random, types
+class Box:
+    def __init__(self, value):
+        self.value = value
+class Slot:
+    __slots__ = ("value",)
+    __init__ = Box.__init__
+"""
+
+
+def digest(source):
+    namespace = {"__name__": "__main__"}
+    exec(PRELUDE + source, namespace)  # noqa: S102
+    sharing = Sharing(Snapshot(is_main_pickled=False))
+    sharing.update({Global("__main__", name): namespace[name] for name in "AB"}, None)
+    return sharing.digest
+
+
+@pytest.mark.parametrize("value", ["[1]", "([1],)", "Box(1)", "random.Random(1)", "numpy.ones(2)"])
+@pytest.mark.parametrize(
+    "holder",
+    [
+        "%s",
+        "{'rows': [(%s, 1)]}",
+        "Box(%s)",
+        "Slot(%s)",
+        "collections.deque([%s])",
+        "types.SimpleNamespace(rows=%s)",
+        "functools.partial(len, %s)",
+        "lambda rows=%s: rows",
+        "(lambda rows: lambda: rows)(%s)",
+        "type('Settings', (), {'rows': %s})",
+    ],
+)
+def test_a_shared_object_differs_from_a_copy(value, holder):
+    source = f"A = [{value}]; B = {holder}"
+    assert digest(source % "A[0]") == digest(source % "A[0]") != b""
+    assert digest(source % "copy.deepcopy(A[0])") == b""
+
+
+def test_it_matters_which_of_some_equal_objects_is_shared():
+    assert digest("A = [[], []]; B = A[0]") != digest("A = [[], []]; B = A[1]")
+
+
+@pytest.mark.parametrize("statement", ["other = A.value", "vars(A)"])
+def test_the_rest_of_the_program_makes_no_difference(statement):
+    source = "A = Box([[]]); A.parent = A; B = [A.value[0]]\n"
+    assert digest(source) == digest(source + statement)
+
+
+def test_constants_do_not_count():
+    assert digest("A = ['text', (1, (2,)), len, Box, Box.__init__, numpy, None]; B = list(A)") == b""
