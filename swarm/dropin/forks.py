@@ -27,6 +27,9 @@ _SILENCE_S: Final = 3.0
 #: The program may have restored the default action of SIGPIPE.
 _NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
+#: The keepers that have not been reaped yet.
+_keeper_pids: Final[set[int]] = set()
+
 
 class Limits(NamedTuple):
     """The time for one request, and the memory that a fork may add to what it has inherited."""
@@ -100,6 +103,7 @@ class Keeper(Fork):
             self._pid = os.fork()
             if not self._pid:
                 _serve(other_end, subject)
+            _keeper_pids.add(self._pid)
             os.setpgid(self._pid, self._pid)
 
     def close(self) -> None:
@@ -109,6 +113,8 @@ class Keeper(Fork):
                 os.killpg(pid, signal.SIGKILL)
                 # Freeing its memory takes some milliseconds.
                 _thread.start_new_thread(_reap, (pid,))
+            else:
+                _keeper_pids.discard(pid)
         super().close()
 
 
@@ -118,9 +124,14 @@ def call_in_fork(function: Callable[[], Any], limits: Limits) -> Any:
         return fork.call(limits, operator.call)
 
 
+def is_keeper(pid: int) -> bool:
+    return pid in _keeper_pids
+
+
 def _reap(pid: int) -> None:
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, 0)
+    _keeper_pids.discard(pid)
 
 
 def _serve(link: socket.socket, subject: object) -> NoReturn:

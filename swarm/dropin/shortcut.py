@@ -90,7 +90,7 @@ class Shortcut:
         if isinstance(reply, BaseException):
             finish(False, reply)
             return
-        values, took_s, has_appended, _ = reply
+        values, took_s, has_appended, *_ = reply
         OWN_WORK.calls += 1
         OWN_WORK.took_s += took_s
         self._own.has_appended |= has_appended

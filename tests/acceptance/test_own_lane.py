@@ -347,6 +347,21 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
     assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
 
 
+def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_command(user):
+    source = """
+        import multiprocessing, os
+        def make(_):
+            return os.system("sh start.sh")
+        print(multiprocessing.Pool(1).map(make, [0]))
+        """
+    write_files(user.home, {"start.sh": "(echo text > result &); until [ -s result ]; do :; done; sleep 0.1"})
+    assert user.run(source, "--resume").stdout == "[0]\n"
+    (user.home / "result").unlink()
+    messages = " ".join(user.run(source, "--resume").stderr.split())
+    # If the system is slow to reap the job, the pool sees it, and repeats the call.
+    assert "are gone: result If" in messages or (user.home / "result").read_text() == "text\n"
+
+
 @pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
 @pytest.mark.parametrize(
     "effect",

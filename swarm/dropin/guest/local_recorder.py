@@ -146,6 +146,8 @@ class LocalRecorder(FileRecorder):
     def wrap(self, name: str, function: Any) -> Any:
         if name == "io.open":
             return Announcer(function, functools.partial(self._on_audited, name), self.writes.watch_file)
+        if name == "os.system":
+            return Announcer(function, functools.partial(self._observe, self._on_system), self.writes.note_command_end)
         if name == "_sqlite3.connect":
             function = self.writes.watch_sqlite(function)
         return super().wrap(name, function)

@@ -143,8 +143,9 @@ class Task(NamedTuple):
     layers: int = 0
 
 
-#: The values of the calls that ran, their time, and whether this process has appended to a file.
-Reply = tuple[list[Any], float, bool, list[bytes]]
+#: The values of the calls that ran, their time, whether this process has appended to a file, the files that they have
+#: written, and whether they have run a command.
+Reply = tuple[list[Any], float, bool, list[bytes], bool]
 
 
 class Setup(NamedTuple):
@@ -363,7 +364,9 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
             if witness is not None and task.key is not None:
                 data = _end_task(witness, values, took_s, pickle_values)
                 written = witness.written
-    return (values, took_s, witness is not None and witness.files.has_appended, written), data
+    if witness is None:
+        return (values, took_s, False, written, False), data
+    return (values, took_s, witness.files.has_appended, written, witness.files.has_commands), data
 
 
 def _load(load: Callable[..., Any], *args: object) -> Any:

@@ -25,9 +25,11 @@ from multiprocessing.connection import Connection
 from multiprocessing.synchronize import SemLock
 from typing import Any, Final
 
+from swarm.dropin.forks import is_keeper
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.resuming.records import Identity
 from swarm.functions.wrappers import hide_frame, watch_method
+from swarm.process.descendants import Descendants
 from swarm.process.open_files import BUFFERED_FILES
 from swarm.process.platform import count_written_bytes
 
@@ -59,11 +61,13 @@ class WriteCounter:
         self._known_bytes = 0.0
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
-        self._commands: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
+        self._descendants: Descendants | None = None
+        self._has_orphan = False
         self._has_other_database = False
         self._has_tls = False
 
     def install(self) -> None:
+        self._descendants = Descendants(is_ignored=is_keeper)
         communicate = subprocess.Popen.communicate
 
         @functools.wraps(communicate)
@@ -74,7 +78,7 @@ class WriteCounter:
             return outputs
 
         subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
-        watch_method(subprocess.Popen, "_close_pipe_fds", self._add_command)  # it is called once a command has started
+        watch_method(subprocess.Popen, "_handle_exitstatus", self.note_command_end)
         watch_method(os._wrap_close, "__init__", self._watch_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
@@ -88,13 +92,24 @@ class WriteCounter:
     def start_task(self) -> None:
         self.by_inode.clear()
         self.compiled_bytes = 0
+        # The orphan of an earlier task may work for this one, and exit before its end.
+        self._has_orphan = self._descendants is not None and self._descendants.has_orphan()
         self._known_bytes = count_written_bytes()
 
     def count_unknown(self) -> float:
-        """Return the rest of what the process and its finished commands have written during the task, or NaN."""
-        if self._has_running_command():
-            return math.nan  # the kernel adds a command's writes only when it is reaped
+        """Return the rest of what the process and its commands have written during the task, or NaN.
+
+        The kernel adds a command's writes to those of the process that reaps it. The result is therefore infinite if
+        one is still running, or has outlived its parent.
+        """
+        if self._has_orphan or (self._descendants is not None and self._descendants.search()):
+            return math.inf
         return count_written_bytes() - self._known_bytes
+
+    def note_command_end(self, *_args: object, **_options: object) -> None:
+        """Look for the background jobs that a command has left. They may have gone by the end of the task."""
+        if self._descendants is not None and not self._budget.is_spent and self._descendants.has_orphan():
+            self._has_orphan = True
 
     def add_version(self, version: Identity) -> None:
         """Count a file that the task has written from its start, once that is complete."""
@@ -158,14 +173,6 @@ class WriteCounter:
     def _add(self, inode: int, size_bytes: int) -> None:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
-
-    def _add_command(self, command: subprocess.Popen[Any], *_descriptors: int) -> None:
-        self._commands[command.pid] = command
-
-    def _has_running_command(self) -> bool:
-        """Reap the commands that have ended, and return whether one remains. ``subprocess`` keeps abandoned ones."""
-        commands = (reference() for reference in self._commands.valuerefs())
-        return any(command is not None and command.poll() is None for command in commands)
 
     def _watch_output(self, _wrapper: object, stream: Any, process: subprocess.Popen[str]) -> None:
         """Count the output of ``os.popen``, and reap the command at its end. Few programs close that stream."""

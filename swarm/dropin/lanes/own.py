@@ -192,7 +192,8 @@ class OwnLane(ProcessLane):
         if isinstance(reply, BaseException):
             finish(reply)
             return
-        values, took_s, has_appended, written = reply
+        values, took_s, has_appended, written, has_commands = reply
+        self._recorder.runs.survey.has_commands |= has_commands
         self.has_appended |= has_appended
         self._recorder.note_own_result(min(self._sent_ns.copy().values(), default=math.inf))
         if shared := group.calls[0].shared:

@@ -47,10 +47,7 @@ _CHEAP_S: Final = 0.001
 #: SQLite keeps these beside a database while a process uses it.
 _DATABASE_SUFFIXES: Final = (b"-journal", b"-shm", b"-wal")
 _UNVERIFIED_VARIABLE: Final = "SWARM_REUSE_UNVERIFIED"
-_UNVERIFIED_REASON: Final = (
-    "a command or compiled code printed or wrote data that could not be traced to a file.\n"
-    f"If all of their outputs still exist, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
-)
+_UNVERIFIED_HINT: Final = f"If all of their outputs still exist, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
 
 
 @attrs.define
@@ -175,7 +172,10 @@ class LocalTasks:
         if task in self._tasks and (objection := self._tasks[task][0].objection):
             return escape_line(objection)
         if task in self._unverified:
-            return _UNVERIFIED_REASON
+            cause = "a command or compiled code printed or wrote data that could not be traced to a file"
+            if math.isinf(self._tasks[task][0].surplus_bytes):
+                cause = "a process was left running in the background, and its writes could not be traced"
+            return f"{cause}.\n{_UNVERIFIED_HINT}"
         return "their output was not recorded"
 
     def begin_submission(self, *, starts_map: bool) -> None:

@@ -217,7 +217,7 @@ class Witnessed(_Record, frozen=True):
     has_found_all: bool = True
     #: The written files that are SQLite databases, and that its run has changed.
     databases: list[bytes] = []
-    #: What it has written beyond its known outputs, or NaN if that is unknown. See ``write_counter``.
+    #: What it has written beyond its known outputs, or NaN or infinity if that is unknown. See ``write_counter``.
     surplus_bytes: float = 0
     #: The written files to which it may have appended some of that, each with its earlier size.
     initial_sizes: dict[bytes, int] = {}

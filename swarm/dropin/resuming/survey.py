@@ -22,6 +22,8 @@ from swarm.dropin.resuming.unnamed_outputs import OutputSearch
 __all__: list[str] = []
 
 _INTERVAL_S: Final = 1.0
+#: Each search also checks all the files that have appeared, which takes about a hundredth of this.
+_INTERVAL_PER_FILE_S: Final = 0.0002
 
 
 class Survey:
@@ -36,6 +38,8 @@ class Survey:
     Attributes:
         missing: For each earlier run, the files that appeared in it, and that were gone when this one opened a pool.
         replaced: For each earlier run, whether each of its directories has since been replaced between two runs.
+        has_commands: A call has run one. Written files then count too, because a background job that ends before
+            its command leaves no other trace.
     """
 
     def __init__(
@@ -46,6 +50,7 @@ class Survey:
         self.replaced: Final = [
             _compare_inodes(records, os.fsencode(directory), pauses_ns[run + 1 :]) for run, records in enumerate(runs)
         ]
+        self.has_commands = False
         self._journal: Final = journal
         self._directory: Final = directory
         self._lock: Final = threading.Lock()
@@ -59,7 +64,7 @@ class Survey:
 
     def note_result(self) -> None:
         """Search after a local result, in case the program is killed."""
-        if time.monotonic() - self._searched_at > _INTERVAL_S:
+        if time.monotonic() - self._searched_at > _INTERVAL_S + len(self._appeared) * _INTERVAL_PER_FILE_S:
             self._record()
 
     def finish(self) -> None:
@@ -71,7 +76,7 @@ class Survey:
             return
         try:
             since_ns, self._since_ns = self._since_ns, time.time_ns()
-            found, _ = self._search.search([self._directory], since_ns, has_surplus=False)
+            found, _ = self._search.search([self._directory], since_ns, has_surplus=self.has_commands)
             gone = [path for path in self._appeared if _is_missing(path)]
             appeared = list(found.keys() - self._appeared)
             inodes = dict(self._search.inodes.items() - self._inodes.items())

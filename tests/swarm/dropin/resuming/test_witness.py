@@ -216,6 +216,44 @@ def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_fa
     assert [number for number in range(len(calls)) if tasks.is_complete(("job", number))] == [1, 2, 6]
 
 
+JOBS = """
+import ctypes, multiprocessing, threading
+from swarm.dropin.forks import DIGEST_LIMITS, call_in_fork
+os.mkfifo("gate")
+JOB = "sh -c 'echo > gate'"
+def finish():
+    pathlib.Path("gate").read_text()
+    time.sleep(0.05)
+"""
+
+
+@pytest.mark.parametrize(
+    "calls",
+    [
+        ["os.system(f'{JOB} &'); finish()"],
+        ["subprocess.run(f'setsid env -i {JOB} &', shell=True); finish()"],
+        ["ctypes.CDLL(None).system(f'{JOB} &'.encode()); time.sleep(0.6)", "finish()"],
+        ["multiprocessing.Process(target=time.sleep, args=(60,), daemon=True).start()"],
+    ],
+)
+def test_calls_beside_a_background_job_are_not_reused(record, calls):
+    tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
+    for number in range(len(calls)):
+        assert not tasks.is_complete(("job", number))
+        assert "left running in the background" in tasks.explain_gap(("job", number))
+
+
+def test_threads_and_awaited_processes_are_not_background_jobs(record):
+    calls = [
+        "threading.Thread(target=time.sleep, args=(60,), daemon=True).start()",
+        "os.system('sleep 0.01 & sleep 0.01 & wait')",
+        "with subprocess.Popen('cat; true', shell=True, stdin=subprocess.PIPE): os.system('sleep 0.05')",
+        "call_in_fork(int, DIGEST_LIMITS)",
+    ]
+    tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
+    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == calls
+
+
 def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
     calls = ["os.system('echo 1 >> lines')", "os.system('cp main.py ima$1ge')", "save('folder/a'); save('.hidden')"]
     *records, last = [Started(0, {}), *record(*calls, before=WRITERS)]
