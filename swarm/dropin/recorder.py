@@ -67,7 +67,7 @@ def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
                 is_own=placement.starts_here,
                 may_be_own=placement.starts_here or placement.falls_back,
             )
-            select_hash(uses_blake3=_program.runs.uses_blake3)
+            select_hash(uses_blake3=_program.runs.has_new_keys)
             if _program.runs.journal.follows_unfinished:
                 NOTICES.add(
                     "The previous run did not finish. To reuse its results, press Ctrl-C now, and "

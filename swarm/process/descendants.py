@@ -8,6 +8,7 @@ a descriptor or a process group, that survives the usual steps of starting a dae
 from __future__ import annotations
 
 import contextlib
+import enum
 import os
 import posix  # a recorder wraps the functions of os
 import resource
@@ -26,6 +27,16 @@ _MIN_CYCLE_S: Final = 0.5
 _ORIGINALS: Final = (posix.open, posix.listdir)
 
 
+class Status(enum.Enum):
+    """The status of a descendant that has not been reaped."""
+
+    ATTACHED = enum.auto()
+    #: It has outlived its parent.
+    ORPHAN = enum.auto()
+    #: It has done that, and has exited. The system may take seconds to reap it, or never do so in a container.
+    DEAD_ORPHAN = enum.auto()
+
+
 class Descendants:
     """The processes that are started from now on, until they are reaped. Only Linux shows them.
 
@@ -37,31 +48,37 @@ class Descendants:
         self._is_ignored: Final = is_ignored
         self._mark: Final = sys.maxsize - int.from_bytes(os.urandom(7))
         self._candidates: Final[set[int]] = set()
+        self._dead_orphans: Final[set[int]] = set()
         self._last_pid = _read_last_pid()
         self._searched_at = time.monotonic()
         if sys.platform == "linux":
             with contextlib.suppress(OSError, ValueError):  # with a lower hard limit, only children are found
                 resource.setrlimit(_RLIMIT_LOCKS, (self._mark, resource.RLIM_INFINITY))
 
-    def search(self) -> list[int]:
-        """Return their IDs."""
+    def search(self) -> set[Status]:
+        """Return the statuses of the descendants. A dead orphan is reported only once."""
+        statuses: set[Status] = set()
         if sys.platform != "linux":
-            return []
+            return statuses
         self._candidates.update(self._list_new_pids())
-        pids = self._candidates.copy()  # another thread may be searching too
-        found = [pid for pid in pids if not self._is_ignored(pid) and self._includes(pid)]
-        self._candidates.difference_update(pids.difference(found))
-        return found
+        for pid in self._candidates.copy():  # another thread may be searching too
+            if self._is_ignored(pid) or not self._includes(pid):
+                self._candidates.discard(pid)
+                continue
+            status = self._read_status(pid)
+            statuses.add(status)
+            if status is Status.DEAD_ORPHAN:
+                self._candidates.discard(pid)
+                self._dead_orphans.add(pid)
+        return statuses
 
-    def has_orphan(self) -> bool:
-        """Return whether one of them has outlived its parent."""
-        for pid in self.search():
-            with contextlib.suppress(OSError):  # it has been reaped since
-                parent = _read_parent(pid)
-                # If both have ended in the meantime, the second reading fails.
-                if parent not in (0, os.getpid()) and not self._includes(parent) and _read_parent(pid):
-                    return True
-        return False
+    def _read_status(self, pid: int) -> Status:
+        with contextlib.suppress(OSError):  # it has been reaped since
+            parent = int(_read_fields(pid)[1])
+            if parent not in (0, os.getpid()) and not self._includes(parent):
+                # If its parent has reaped it and exited in the meantime, this second reading fails.
+                return Status.DEAD_ORPHAN if _read_fields(pid)[0] == b"Z" else Status.ORPHAN
+        return Status.ATTACHED
 
     def _list_new_pids(self) -> Iterable[int]:
         """Return the IDs that may have been assigned since the last search. Listing all takes milliseconds."""
@@ -73,9 +90,11 @@ class Descendants:
             return range(previous_pid + 1, self._last_pid + 1)
         _, list_directory = _ORIGINALS
         try:
-            return [int(name) for name in list_directory("/proc") if name.isdigit()]
+            pids = {int(name) for name in list_directory("/proc") if name.isdigit()}
         except OSError:
             return []
+        self._dead_orphans.intersection_update(pids)
+        return pids - self._dead_orphans
 
     def _includes(self, pid: int) -> bool:
         try:
@@ -109,8 +128,9 @@ def _read_last_pid() -> int:
         return 0
 
 
-def _read_parent(pid: int) -> int:
-    return int(_read(f"/proc/{pid}/stat").rpartition(b")")[2].split()[1])
+def _read_fields(pid: int) -> list[bytes]:
+    """Return a process's state, the ID of its parent, and further fields."""
+    return _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
 
 
 def _read(path: str) -> bytes:

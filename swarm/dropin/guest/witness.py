@@ -154,6 +154,7 @@ class Witness:
                 self._held.list_databases(written),
                 surplus_bytes,
                 self._list_uncounted_appends(written),
+                self.files.writes.has_background_job,
             )
         ]
         if values is not None and output is not None:

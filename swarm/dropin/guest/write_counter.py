@@ -29,7 +29,7 @@ from swarm.dropin.forks import is_keeper
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.resuming.records import Identity
 from swarm.functions.wrappers import hide_frame, watch_method
-from swarm.process.descendants import Descendants
+from swarm.process.descendants import Descendants, Status
 from swarm.process.open_files import BUFFERED_FILES
 from swarm.process.platform import count_written_bytes
 
@@ -52,17 +52,20 @@ class WriteCounter:
     Attributes:
         by_inode: What Python has written to each file during the task.
         compiled_bytes: The rest of the task's files, which compiled code has either written or mapped.
+        has_background_job: A process has outlived its parent or the task. Its writes are not in the kernel's count,
+            which includes only the processes that this one and its commands have reaped.
     """
 
     def __init__(self, budget: Budget) -> None:
         self.by_inode: Final[collections.Counter[int]] = collections.Counter()
         self.compiled_bytes = 0
+        self.has_background_job = False
         self._budget: Final = budget
         self._known_bytes = 0.0
         #: The kernel's count at the start of each thread's nested measurements. Only the outermost has a value.
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
         self._descendants: Descendants | None = None
-        self._has_orphan = False
+        self._commands: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
         self._has_other_database = False
         self._has_tls = False
 
@@ -78,6 +81,7 @@ class WriteCounter:
             return outputs
 
         subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
+        watch_method(subprocess.Popen, "_close_pipe_fds", self._add_command)  # it is called once a command has started
         watch_method(subprocess.Popen, "_handle_exitstatus", self.note_command_end)
         watch_method(os._wrap_close, "__init__", self._watch_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
@@ -93,23 +97,23 @@ class WriteCounter:
         self.by_inode.clear()
         self.compiled_bytes = 0
         # The orphan of an earlier task may work for this one, and exit before its end.
-        self._has_orphan = self._descendants is not None and self._descendants.has_orphan()
+        self.has_background_job = Status.ORPHAN in self._search_descendants()
         self._known_bytes = count_written_bytes()
 
     def count_unknown(self) -> float:
-        """Return the rest of what the process and its commands have written during the task, or NaN.
-
-        The kernel adds a command's writes to those of the process that reaps it. The result is therefore infinite if
-        one is still running, or has outlived its parent.
-        """
-        if self._has_orphan or (self._descendants is not None and self._descendants.search()):
-            return math.inf
+        """Return the rest of what the process and its finished commands have written during the task, or NaN."""
+        for reference in self._commands.valuerefs():
+            if command := reference():
+                command.poll()  # the call may not have waited for it
+        if self.has_background_job or self._search_descendants():
+            self.has_background_job = True
+            return math.nan
         return count_written_bytes() - self._known_bytes
 
     def note_command_end(self, *_args: object, **_options: object) -> None:
         """Look for the background jobs that a command has left. They may have gone by the end of the task."""
-        if self._descendants is not None and not self._budget.is_spent and self._descendants.has_orphan():
-            self._has_orphan = True
+        if not self._budget.is_spent and self._search_descendants() - {Status.ATTACHED}:
+            self.has_background_job = True
 
     def add_version(self, version: Identity) -> None:
         """Count a file that the task has written from its start, once that is complete."""
@@ -173,6 +177,12 @@ class WriteCounter:
     def _add(self, inode: int, size_bytes: int) -> None:
         self._known_bytes += size_bytes
         self.by_inode[inode] += size_bytes
+
+    def _add_command(self, command: subprocess.Popen[Any], *_descriptors: int) -> None:
+        self._commands[command.pid] = command
+
+    def _search_descendants(self) -> set[Status]:
+        return set() if self._descendants is None else self._descendants.search()
 
     def _watch_output(self, _wrapper: object, stream: Any, process: subprocess.Popen[str]) -> None:
         """Count the output of ``os.popen``, and reap the command at its end. Few programs close that stream."""

@@ -70,8 +70,8 @@ def list_dependencies(
         values["the command line"] = sys.argv
     if is_fork:
         values["the seed of NumPy"] = read_seeded_state()
-    if state.sharing.digest and pool.recorder.runs.uses_blake3:  # the keys of older runs lack this
-        values["the sharing of objects between globals"] = state.sharing.digest
+    if state.sharing.digest and pool.recorder.runs.has_new_keys:
+        values["the set of objects that the globals share"] = state.sharing.digest
     modules = frozenset(state.modules)
     if not _MODULE_LOOKUPS.isdisjoint(state.names):
         modules = modules.union(state.list_loaded())

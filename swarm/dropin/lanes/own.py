@@ -193,7 +193,8 @@ class OwnLane(ProcessLane):
             finish(reply)
             return
         values, took_s, has_appended, written, has_commands = reply
-        self._recorder.runs.survey.has_commands |= has_commands
+        if has_commands:
+            self._recorder.runs.survey.note_commands()
         self.has_appended |= has_appended
         self._recorder.note_own_result(min(self._sent_ns.copy().values(), default=math.inf))
         if shared := group.calls[0].shared:

@@ -7,63 +7,98 @@ so ``--resume`` compares this too. A joint pickle would be slower, and would als
 from __future__ import annotations
 
 import array
+import contextlib
+import functools
 import gc
 import itertools
 import os
+import pickle
 import sys
-from collections.abc import Collection, Iterable, Mapping
-from types import FrameType, FunctionType, GetSetDescriptorType, MemberDescriptorType, MethodType, ModuleType
+import types
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import FunctionType, GetSetDescriptorType
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import list_hooks
-from swarm.dropin.forks import DIGEST_LIMITS, Fork
+from swarm.dropin.forks import DIGEST_LIMITS, Fork, call_in_fork
 from swarm.dropin.pickles.digests import digest_exact
-from swarm.dropin.pickles.snapshot import INITIALIZER, Global, Snapshot, is_own
+from swarm.dropin.pickles.snapshot import Global, Snapshot, is_own
 
 __all__: list[str] = []
 
 #: Sharing one of these matters only if it leads to a mutable object.
-_HOLDERS: Final = (tuple, frozenset, FunctionType, MethodType, classmethod, staticmethod, property)
-_SKIPPED: Final = (type, ModuleType, FrameType, GetSetDescriptorType, MemberDescriptorType)
+_HOLDERS: Final = (
+    tuple,
+    frozenset,
+    classmethod,
+    staticmethod,
+    property,
+    FunctionType,
+    types.MethodType,
+    types.BuiltinMethodType,
+    types.MethodWrapperType,
+)
+_SKIPPED: Final = (
+    type,
+    types.NoneType,
+    types.ModuleType,
+    types.FrameType,
+    types.MemberDescriptorType,
+    GetSetDescriptorType,
+)
 #: The references to an object that has one owner: that owner, the list of its level, and ``getrefcount``'s argument.
 _UNSHARED_REFERENCES: Final = 3
 
 
 class Sharing:
-    """The sharing between the globals that a state has found, and its initializer.
+    """The sharing between the globals that a state has found.
+
+    Args:
+        snapshot: That of the state.
+        pickles_here: The state runs the hooks of pickle in this process. Some libraries' hooks hang in a fork.
 
     Attributes:
         digest: It is empty if they share nothing, and random if the search has failed.
     """
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    def __init__(self, snapshot: Snapshot, *, pickles_here: bool) -> None:
         self.digest = b""
         self._snapshot: Final = snapshot
+        self._pickles_here: Final = pickles_here
         self._examined: Final[set[Global]] = set()
         self._mutable: Final[set[Global]] = set()
 
     def update(self, values: Mapping[Global, object], branch: Fork | None) -> None:
         """Search again if there are new globals. ``branch`` has pickled them, and so has copied their pages already."""
-        values = {INITIALIZER: self._snapshot.initializer, **values}
         try:
             new = [key for key, value in values.items() if key not in self._examined and _has_mutable(value)]
             if new:
                 self._mutable.update(new)
-                self.digest = self._search(values, branch)
+                kept = set(filter(self._snapshot.is_kept, self._mutable))
+                others = [values[key] for key in sorted(self._mutable - kept)]
+                self.digest = self._search_kept(sorted(kept), branch) + self._search_present(others)
         except Exception:  # noqa: BLE001 -- a fork can fail, and a metaclass may raise anything
             self.digest = os.urandom(16)
         self._examined.update(values)
 
-    def _search(self, values: Mapping[Global, object], branch: Fork | None) -> bytes:
-        digest = b""
-        kept = set(filter(self._snapshot.is_kept, self._mutable))
-        others = self._mutable - kept
-        if len(kept) > 1:
-            fork = branch or self._snapshot.keep()
-            digest += fork.call(DIGEST_LIMITS if branch else None, _digest_kept, sorted(kept))
-        if len(others) > 1:
-            digest += _digest_values(values[key] for key in sorted(others))
-        return digest
+    def _search_kept(self, keys: list[Global], branch: Fork | None) -> bytes:
+        if len(keys) <= 1:
+            return b""
+        if branch is None:
+            keeper = self._snapshot.keep()
+            digest: bytes | None = keeper.call(None, functools.partial(_digest_kept, may_run_hooks=False), keys)
+            if digest is not None:
+                return digest
+            branch = keeper.branch()
+        return bytes(branch.call(DIGEST_LIMITS, functools.partial(_digest_kept, may_run_hooks=True), keys))
+
+    def _search_present(self, values: list[object]) -> bytes:
+        if len(values) <= 1:
+            return b""
+        digest = _digest_values(values, may_run_hooks=self._pickles_here)
+        if digest is not None:
+            return digest
+        return bytes(call_in_fork(lambda: _digest_values(values, may_run_hooks=True), DIGEST_LIMITS))
 
 
 def _has_mutable(value: object) -> bool:
@@ -79,12 +114,14 @@ def _has_mutable(value: object) -> bool:
     return False
 
 
-def _digest_values(values: Iterable[object]) -> bytes:
+def _digest_values(values: Iterable[object], *, may_run_hooks: bool) -> bytes | None:
     """Return the digest of the places at which different values have one object, or nothing if there are none.
 
-    A *place* is a number in breadth-first order. Handling a whole level at once keeps most loops in C.
+    A *place* is a number in breadth-first order. Handling a whole level at once keeps most loops in C. The result is
+    None if a class has its own pickling, and that may not run in this process.
     """
     first_places: dict[int, int] = {}
+    visited = []  # otherwise, a hook's temporary object could pass its ID on to another
     pairs = array.array("q")
     count = 0
     for value in values:
@@ -94,19 +131,23 @@ def _digest_values(values: Iterable[object]) -> bytes:
             level = _select(level, kinds)
             may_be_shared = map(_UNSHARED_REFERENCES.__lt__, map(sys.getrefcount, level))
             for index in list(itertools.compress(itertools.count(), may_be_shared)):
-                place = count + index
-                first = first_places.setdefault(id(level[index]), place)
+                first = first_places.setdefault(id(level[index]), count + index)
+                if first == count + index:
+                    visited.append(level[index])
+                    continue
                 if first < start and (not issubclass(type(level[index]), _HOLDERS) or _has_mutable(level[index])):
-                    pairs.extend((first, place))
-                if first != place:
-                    level[index] = None  # its members have been visited
+                    pairs.extend((first, count + index))
+                level[index] = None
             count += len(level)
-            level = _list_members(level, kinds)
+            with_hooks = {kind for kind in kinds if list_hooks(kind) and not issubclass(kind, _HOLDERS)}
+            if with_hooks and not may_run_hooks:
+                return None
+            level = [*_list_members(level, kinds - with_hooks), *_iter_states(_select(level, with_hooks))]
     return digest_exact(pairs.tobytes()) if pairs else b""
 
 
-def _digest_kept(snapshot: Snapshot, keys: Iterable[Global]) -> bytes:
-    return _digest_values(map(snapshot.get_value, keys))
+def _digest_kept(snapshot: Snapshot, keys: Iterable[Global], *, may_run_hooks: bool) -> bytes | None:
+    return _digest_values(map(snapshot.get_value, keys), may_run_hooks=may_run_hooks)
 
 
 def _find_kinds(values: list[Any]) -> set[type]:
@@ -114,7 +155,7 @@ def _find_kinds(values: list[Any]) -> set[type]:
     kinds: set[Any] = {kind for kind in set(map(type, values)) if not issubclass(kind, _SKIPPED)}
     return {
         kind
-        for kind in kinds - {type(None)}
+        for kind in kinds
         if issubclass(kind, _HOLDERS) or kind.__hash__ in (None, object.__hash__) or _is_own(kind)
     }
 
@@ -130,14 +171,26 @@ def _list_roots(value: object) -> list[object]:
 
 
 def _list_members(level: list[Any], kinds: set[type]) -> list[object]:
-    # A library's hooks leave caches out of its pickles, and those can differ between runs.
-    containers = {kind for kind in kinds - {FunctionType} if _is_own(kind) or not list_hooks(kind)}
+    containers = kinds - {FunctionType}
     for one in _select(level, set(filter(_has_plain_dict, containers))):
         object.__getattribute__(one, "__dict__")  # Python creates it on demand, which would change the places
-    members = gc.get_referents(*(level if containers == kinds else _select(level, containers)))
+    members = gc.get_referents(*_select(level, containers))
     for function in filter(_is_own, _select(level, kinds & {FunctionType})):
         members += (function.__defaults__, function.__kwdefaults__, function.__closure__, *vars(function).values())
+    for one in _select(level, kinds & {getattr(sys.modules.get("numpy"), "ndarray", None)}):
+        members.append(one.base)  # arrays hide their references from the collector
+        if one.dtype.hasobject:
+            members.append(one.tolist())
     return members
+
+
+def _iter_states(values: Iterable[object]) -> Iterator[object]:
+    """Yield what the pickles of some objects would contain. Their hooks omit caches, which can differ between runs."""
+    for value in values:
+        with contextlib.suppress(Exception):  # a __reduce__ method may raise anything
+            reduced = value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+            yield from reduced[1:3]  # the arguments and the state
+            yield from map(list, filter(None, reduced[3:5]))  # the items of a list or a dictionary
 
 
 def _has_plain_dict(kind: type) -> bool:

@@ -136,7 +136,6 @@ class State:
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
-        self.sharing: Final = Sharing(self.snapshot)
         self.generators: Final[set[str]] = set()
         self.values: Final[dict[Global, object]] = {}
         self.changed: Final[list[Global]] = []
@@ -153,7 +152,10 @@ class State:
         self._namespaces: Final = self.snapshot.namespaces
         self._uses_keeper: Final = uses_keeper and self.snapshot.keeper is not None
         self._is_late: Final = is_late
+        self.sharing: Final = Sharing(self.snapshot, pickles_here=origin is not None and not self._uses_keeper)
         self._unforkable: Final[set[Global]] = set()
+        #: The globals that have no digest or no pickle.
+        self._failed: Final[set[Global]] = set()
         #: The keeper's branches for the present search, and for all layers. A branch exits when it is dropped.
         self._search_branch: Fork | None = None
         self._layer_branch: Fork | None = None
@@ -298,6 +300,7 @@ class State:
                 (values if self._try_pickling(key, value) else failures)[key] = value
             else:
                 submodules += self._follow_attributes()
+        self._failed.update(failures)
         self._end_search()
         if not self.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
             raise NeedsThisMachine(reasons.SHARED_MEMORY)
@@ -361,6 +364,7 @@ class State:
             self._search_branch = None
         except Exception:  # noqa: BLE001, S110 -- the program's objects may raise anything
             pass
+        self._failed.add(key)
         return os.urandom(16)
 
     def _read(self, key: Global, value: object, form: Form, limits: Limits) -> Any:
@@ -380,7 +384,9 @@ class State:
     def _end_search(self) -> None:
         gives_keys = self._origin is None or (self._is_checked and not self._is_late)
         if gives_keys:
-            self.sharing.update(self.values, self._search_branch)
+            values = {INITIALIZER: self.snapshot.initializer, **self.values}
+            skipped = self._failed | self._unforkable
+            self.sharing.update({key: values[key] for key in values.keys() - skipped}, self._search_branch)
         self._search_branch = None
 
     def _get_search_branch(self) -> Fork:

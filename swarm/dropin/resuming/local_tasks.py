@@ -173,7 +173,7 @@ class LocalTasks:
             return escape_line(objection)
         if task in self._unverified:
             cause = "a command or compiled code printed or wrote data that could not be traced to a file"
-            if math.isinf(self._tasks[task][0].surplus_bytes):
+            if self._tasks[task][0].has_background_job:
                 cause = "a process was left running in the background, and its writes could not be traced"
             return f"{cause}.\n{_UNVERIFIED_HINT}"
         return "their output was not recorded"

@@ -120,8 +120,8 @@ class Started(_Record, frozen=True):
     pause_ns: tuple[int, int] = (0, 0)
     #: It compares the objects that a chunk shares. Versions up to 0.5.0 did not.
     checks_chunks: bool = False
-    #: It hashes arguments and globals with BLAKE3. Versions up to 0.5.0 used SHA-256.
-    uses_blake3: bool = False
+    #: Its keys use BLAKE3, and cover the objects that globals share. Versions up to 0.5.0 used SHA-256.
+    has_new_keys: bool = False
 
 
 class Inherited(_Record, frozen=True):
@@ -217,10 +217,12 @@ class Witnessed(_Record, frozen=True):
     has_found_all: bool = True
     #: The written files that are SQLite databases, and that its run has changed.
     databases: list[bytes] = []
-    #: What it has written beyond its known outputs, or NaN or infinity if that is unknown. See ``write_counter``.
+    #: What it has written beyond its known outputs, or NaN if that is unknown. See ``write_counter``.
     surplus_bytes: float = 0
     #: The written files to which it may have appended some of that, each with its earlier size.
     initial_sizes: dict[bytes, int] = {}
+    #: Its surplus is unknown because a process was running in the background.
+    has_background_job: bool = False
 
 
 class Returned(_Record, frozen=True):

@@ -77,7 +77,7 @@ class Runs:
     Attributes:
         is_own: The calls have the keys of the own lane, and not those of a job. Earlier calls decide that, if possible.
         hash_seed: A resumed run keeps that of the first.
-        uses_blake3: See ``Started``. A resumed run follows the earlier ones, whose calls it could not find otherwise.
+        has_new_keys: See ``Started``. A resumed run follows the earlier ones, whose calls it could not find otherwise.
         jobs: Those of the earlier runs.
         delivered: The earlier tasks whose results the program has seen.
         uses: The shared files on which their calls depend, if their workers have reported that.
@@ -91,7 +91,7 @@ class Runs:
     def __init__(self, *, is_resumed: bool, is_own: bool, may_be_own: bool) -> None:
         self.is_resumed: Final = is_resumed
         self.is_own = is_own
-        self.uses_blake3 = True
+        self.has_new_keys = True
         self.journal: Final = Journal(_DIRECTORY, sys.orig_argv[1:], is_resumed=is_resumed)
         self.is_interrupted = False
         self.opened_ns: Final = time.time_ns()
@@ -121,7 +121,7 @@ class Runs:
             self.is_own,
             (self.journal.written_ns, STARTED_NS),
             checks_chunks=True,
-            uses_blake3=self.uses_blake3,
+            has_new_keys=self.has_new_keys,
         )
         self._pauses: Final = [one.pause_ns for one in (*self.journal.records, started) if isinstance(one, Started)]
         self.journal.add(started)
@@ -175,7 +175,7 @@ class Runs:
         for record in self.journal.records:
             if isinstance(record, Started):
                 self.is_own = record.is_own
-                self.uses_blake3 = record.uses_blake3
+                self.has_new_keys = record.has_new_keys
                 changed = (name for name, version in record.packages.items() if packages.get(name) != version)
                 # An upgrade of this project keeps the tasks' format, and so their results.
                 self.changed_packages.append(min(set(changed) - {OWN_DISTRIBUTION}, default=None))

@@ -22,7 +22,7 @@ from swarm.dropin.resuming.unnamed_outputs import OutputSearch
 __all__: list[str] = []
 
 _INTERVAL_S: Final = 1.0
-#: Each search also checks all the files that have appeared, which takes about a hundredth of this.
+#: Each search also checks all the files that have appeared, at about 2 µs each. This keeps that near 1 % of the time.
 _INTERVAL_PER_FILE_S: Final = 0.0002
 
 
@@ -38,8 +38,6 @@ class Survey:
     Attributes:
         missing: For each earlier run, the files that appeared in it, and that were gone when this one opened a pool.
         replaced: For each earlier run, whether each of its directories has since been replaced between two runs.
-        has_commands: A call has run one. Written files then count too, because a background job that ends before
-            its command leaves no other trace.
     """
 
     def __init__(
@@ -50,7 +48,6 @@ class Survey:
         self.replaced: Final = [
             _compare_inodes(records, os.fsencode(directory), pauses_ns[run + 1 :]) for run, records in enumerate(runs)
         ]
-        self.has_commands = False
         self._journal: Final = journal
         self._directory: Final = directory
         self._lock: Final = threading.Lock()
@@ -58,9 +55,14 @@ class Survey:
         self._search: Final = OutputSearch(is_resumed=is_resumed, digest=lambda *_: b"")
         self._since_ns = time.time_ns()
         self._searched_at = -math.inf
+        self._commands_until_ns = 0
         #: What the journal has from this run.
         self._appeared: Final[set[bytes]] = set()
         self._inodes: Final[dict[bytes, int]] = {}
+
+    def note_commands(self) -> None:
+        """Also count the files written so far. A background job that ends before its command leaves no other trace."""
+        self._commands_until_ns = time.time_ns()
 
     def note_result(self) -> None:
         """Search after a local result, in case the program is killed."""
@@ -76,7 +78,9 @@ class Survey:
             return
         try:
             since_ns, self._since_ns = self._since_ns, time.time_ns()
-            found, _ = self._search.search([self._directory], since_ns, has_surplus=self.has_commands)
+            found, _ = self._search.search(
+                [self._directory], since_ns, has_surplus=False, written_until_ns=self._commands_until_ns
+            )
             gone = [path for path in self._appeared if _is_missing(path)]
             appeared = list(found.keys() - self._appeared)
             inodes = dict(self._search.inodes.items() - self._inodes.items())

@@ -47,8 +47,13 @@ class OutputSearch:
         #: One of those tasks has a surplus.
         self._has_surplus = False
 
-    def search(self, directories: Iterable[str], started_ns: int, *, has_surplus: bool) -> tuple[Found, bool]:
-        """Return the files that have changed since a task began, and whether there was time to find them all."""
+    def search(
+        self, directories: Iterable[str], started_ns: int, *, has_surplus: bool, written_until_ns: int = 0
+    ) -> tuple[Found, bool]:
+        """Return the files that have changed since a task began, and whether there was time to find them all.
+
+        Without a surplus, a written file counts only if it was last written before ``written_until_ns``.
+        """
         self._since_ns = min(self._since_ns, started_ns - FILE_CLOCK_NS)
         self._directories.update(directories)
         self._has_surplus |= has_surplus
@@ -65,7 +70,7 @@ class OutputSearch:
                 continue
             with contextlib.suppress(OSError):  # it was another task's temporary file
                 identity = identify(path, math.inf)
-                is_written = identity.size_bytes > 0 and identity.modified_ns >= self._since_ns
+                is_written = identity.size_bytes > 0 and identity.modified_ns >= max(self._since_ns, written_until_ns)
                 if is_written and not self._has_surplus and not os.path.islink(path):
                     continue
                 found[path] = identity, self._digest(os.fsdecode(path), identity.size_bytes)

@@ -13,14 +13,19 @@ class Box:
 class Slot:
     __slots__ = ("value",)
     __init__ = Box.__init__
+class Cached(Box):
+    def __getstate__(self):
+        self.is_pickled = True
+        return {"value": self.value}
 """
 
 
 def digest(source):
     namespace = {"__name__": "__main__"}
     exec(PRELUDE + source, namespace)  # noqa: S102
-    sharing = Sharing(Snapshot(is_main_pickled=False))
+    sharing = Sharing(Snapshot(is_main_pickled=False), pickles_here=False)
     sharing.update({Global("__main__", name): namespace[name] for name in "AB"}, None)
+    assert not hasattr(namespace["B"], "is_pickled")
     return sharing.digest
 
 
@@ -32,6 +37,10 @@ def digest(source):
         "{'rows': [(%s, 1)]}",
         "Box(%s)",
         "Slot(%s)",
+        "Cached(%s)",
+        "dict(rows=%s).get",
+        "collections.Counter(rows=%s)",
+        "numpy.array([{'rows': %s}])",
         "collections.deque([%s])",
         "types.SimpleNamespace(rows=%s)",
         "functools.partial(len, %s)",
@@ -54,6 +63,15 @@ def test_it_matters_which_of_some_equal_objects_is_shared():
 def test_the_rest_of_the_program_makes_no_difference(statement):
     source = "A = Box([[]]); A.parent = A; B = [A.value[0]]\n"
     assert digest(source) == digest(source + statement)
+
+
+def test_what_a_class_omits_from_its_pickles_makes_no_difference():
+    source = "B = []; A = Cached([B]); A.cache = "
+    assert digest(source + "None") == digest(source + "[[], B]")
+
+
+def test_a_view_of_an_array_differs_from_a_copy():
+    assert digest("A = numpy.ones(4); B = A[:2]") != digest("A = numpy.ones(4); B = A[:2].copy()")
 
 
 def test_constants_do_not_count():

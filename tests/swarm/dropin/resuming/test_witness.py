@@ -217,7 +217,7 @@ def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_fa
 
 
 JOBS = """
-import ctypes, multiprocessing, threading
+import ctypes, multiprocessing, select, threading
 from swarm.dropin.forks import DIGEST_LIMITS, call_in_fork
 os.mkfifo("gate")
 JOB = "sh -c 'echo > gate'"
@@ -243,11 +243,19 @@ def test_calls_beside_a_background_job_are_not_reused(record, calls):
         assert "left running in the background" in tasks.explain_gap(("job", number))
 
 
+def test_a_background_job_that_has_ended_does_not_count_for_later_calls(record):
+    start = "os.system(f'{JOB} & echo $! > pid'); job = os.pidfd_open(int(open('pid').read()))"
+    calls = [start, "finish(); select.select([job], [], [])", "pass", "time.sleep(0.6)"]
+    tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
+    assert [tasks.is_complete(("job", number)) for number in range(4)] == [False, False, True, True]
+
+
 def test_threads_and_awaited_processes_are_not_background_jobs(record):
     calls = [
         "threading.Thread(target=time.sleep, args=(60,), daemon=True).start()",
         "os.system('sleep 0.01 & sleep 0.01 & wait')",
         "with subprocess.Popen('cat; true', shell=True, stdin=subprocess.PIPE): os.system('sleep 0.05')",
+        "kept = subprocess.Popen('true'); os.waitid(os.P_PID, kept.pid, os.WEXITED | os.WNOWAIT)",
         "call_in_fork(int, DIGEST_LIMITS)",
     ]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
