@@ -350,6 +350,7 @@ def test_calls_in_place_have_the_programs_variables_and_run_once(caller):
 
 INHERITED = """
 import math, multiprocessing, joblib, tables
+from dataclasses import MISSING, field
 WORDS = set(map(str, range(200)))
 ROWS = [1.0, math.nan]
 given = None
@@ -360,7 +361,7 @@ def start(*values):
 def describe(_):
     # The order of a literal also depends on whether any imported module has interned its strings.
     literals = list({16, 8, 0}), [word for word in {"qz1", "qz2", "qz3", "qz4", "qz5", "qz6", "qz7", "qz8", "qz9"}]
-    return list(WORDS), math.nan in ROWS, len(ROWS), list(tables.NUMBERS), given, literals
+    return list(WORDS), math.nan in ROWS, len(ROWS), list(tables.NUMBERS), given, literals, field().default is MISSING
 if __name__ == "__main__":
     for method in ("fork", "spawn"):
         with multiprocessing.get_context(method).Pool(2, start, (WORDS, ROWS)) as pool:
@@ -369,7 +370,7 @@ if __name__ == "__main__":
 """
 
 
-def test_sets_and_nans_in_globals_are_as_in_the_standard_pools(caller):
+def test_sets_nans_and_constants_in_globals_are_as_in_the_standard_pools(caller):
     caller.variables["PYTHONHASHSEED"] = "1"
     files = {"inherited.py": INHERITED, "tables.py": "NUMBERS = frozenset([7, 15])"}
     expected = run(caller, "inherited.py", files=files, launcher=[sys.executable])

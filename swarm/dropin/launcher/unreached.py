@@ -17,7 +17,7 @@ from typing import Any, Final
 from swarm.dropin.counts import POOLS
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.placement import LAUNCH
 from swarm.functions.wrappers import get_package, iter_frames, watch_method
 

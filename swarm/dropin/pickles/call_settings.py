@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from swarm.dropin.pickles.effects import Effects
 from swarm.dropin.pickles.library_sites import SETTER, Site, Variable, find_sites
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.uses import LITERAL, Action, Use, get_namespace, list_definitions, list_file_uses
 
 __all__: list[str] = []

@@ -20,6 +20,7 @@ from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.bulk import BulkPickler
+from swarm.dropin.pickles.constants import Constants
 from swarm.dropin.pickles.set_order import reduce_set
 
 __all__: list[str] = []
@@ -53,6 +54,7 @@ class InheritedPickler(_StepPickler):
 
     def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._replacements: Final[dict[int, _Replacement]] = {}
+        self._constants: Final = Constants()
         #: The sets that need none, by their IDs. Many objects may refer to one.
         self._ordinary_sets: Final[dict[int, object]] = {}
         super().__init__(known, inspect)
@@ -79,9 +81,11 @@ class InheritedPickler(_StepPickler):
         if kind is _Replacement:
             return value.reduction
         reduced = super().reducer_override(value)
-        if reduced is NotImplemented and issubclass(kind, (set, frozenset)) and kind not in self.dispatch_table:
+        if reduced is not NotImplemented:
+            return reduced
+        if issubclass(kind, (set, frozenset)) and kind not in self.dispatch_table:
             return reduce_set(value) or NotImplemented
-        return reduced
+        return self._constants.reduce(value) or NotImplemented
 
 
 class LokyPickler(_StepPickler):

@@ -22,7 +22,7 @@ from typing import Any, Final
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_sites import Variable, is_library
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.uses import Action, get_namespace, list_function_uses, read_source
 
 __all__: list[str] = []

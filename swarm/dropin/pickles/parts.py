@@ -24,10 +24,10 @@ from swarm.dropin.encoding.pickling import MAIN, has_volatile, is_definition
 from swarm.dropin.guest.shared_objects import is_mutable
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_exact, digest_stable
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.reducers import Reductions
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
-from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import State
 from swarm.errors import ConfigurationError
 

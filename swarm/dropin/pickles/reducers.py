@@ -12,7 +12,7 @@ from multiprocessing.reduction import ForkingPickler
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import Pickler, Reducer, list_hooks, reduce_for_loky, reduce_for_multiprocessing
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.own_modules import is_own
 
 __all__: list[str] = []
 

@@ -22,7 +22,8 @@ from typing import Any, Final
 from swarm.dropin.encoding.pickling import list_hooks
 from swarm.dropin.forks import DIGEST_LIMITS, Fork, call_in_fork
 from swarm.dropin.pickles.digests import digest_exact
-from swarm.dropin.pickles.snapshot import Global, Snapshot, is_own
+from swarm.dropin.pickles.own_modules import is_own
+from swarm.dropin.pickles.snapshot import Global, Snapshot
 
 __all__: list[str] = []
 

@@ -6,14 +6,12 @@ values. It pickles only harmless ones itself, and leaves the others to its *bran
 
 from __future__ import annotations
 
-import atexit
 import collections
 import contextlib
 import functools
 import gc
 import inspect
 import itertools
-import os
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -35,16 +33,14 @@ from swarm.dropin.encoding.pickling import (
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler
+from swarm.dropin.pickles.own_modules import is_own, list_own_modules
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
-from swarm.functions.distributions import SITE_DIRECTORIES
-from swarm.functions.imports import identify
 
 __all__: list[str] = []
 
 #: A function that pickles a value. Its other arguments are those of ``Pickler``.
 Form = Callable[[Any, Mapping[str, object], Callable[[Any], None]], Any]
-_STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
 
 
 class Global(NamedTuple):
@@ -89,7 +85,7 @@ class Snapshot:
 
     def __init__(self, *, is_main_pickled: bool) -> None:
         self.is_main_pickled: Final = is_main_pickled
-        self.namespaces: Final = {name: _copy_globals(name) for name in _list_own_modules()}
+        self.namespaces: Final = {name: _copy_globals(name) for name in list_own_modules()}
         self.filled_caches: Final = {
             id(one) for names in self.namespaces.values() for one in filter(is_filled_cache, names.values())
         }
@@ -277,35 +273,3 @@ def list_referents(value: object) -> Iterator[object]:
 def _copy_globals(module: str) -> dict[str, Any]:
     """Copy a module's globals, apart from files. Those are never sent, and a copy would keep them from being closed."""
     return {name: value for name, value in dict(vars(sys.modules[module])).items() if not is_own_file(value)}
-
-
-def _list_own_modules() -> list[str]:
-    """Return the program's loaded modules. Most programs have thousands of others, and may create many pools."""
-    return _select_own(tuple(sys.modules))
-
-
-@functools.lru_cache(maxsize=1)
-def _select_own(names: tuple[str, ...]) -> list[str]:
-    return list(filter(is_own, names))
-
-
-def is_own(name: str) -> bool:
-    """Return whether a loaded module belongs to the program, rather than to Python or an installed package."""
-    module = sys.modules.get(name)
-    if name == MAIN or type(module) is not ModuleType:
-        return name == MAIN
-    return _is_own_module(name, module)
-
-
-@functools.cache
-def _is_own_module(name: str, module: ModuleType) -> bool:
-    spec = vars(module).get("__spec__")
-    if spec is None or spec.name != name or name.partition(".")[0] == "swarm":
-        return False
-    if str(spec.origin).startswith(_STANDARD_LIBRARY) or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):
-        return False
-    found = identify(name, spec)
-    return found is not None and found.distribution is None
-
-
-atexit.register(_is_own_module.cache_clear)  # it would delay the finalisers of the script's globals

@@ -48,10 +48,11 @@ from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, 
 from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
 from swarm.dropin.pickles.sharing import Sharing
-from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, is_own, list_class_ids, list_referents
+from swarm.dropin.pickles.snapshot import INITIALIZER, Form, Global, Snapshot, list_class_ids, list_referents
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.errors import ConfigurationError
 from swarm.functions.source import is_main_guard, list_assigned

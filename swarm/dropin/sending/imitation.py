@@ -25,7 +25,8 @@ from swarm.dropin.pickles.call_settings import list_settings
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import OPTIONS, Variable, list_module_uses
-from swarm.dropin.pickles.snapshot import Global, is_own
+from swarm.dropin.pickles.own_modules import is_own
+from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.sources import find_edited
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.pickles.uses import Action, get_namespace

@@ -17,7 +17,7 @@ from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
 from swarm.dropin.pickles.library_values import Address, Description
 from swarm.dropin.pickles.library_watch import select_settings
-from swarm.dropin.pickles.snapshot import is_own
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.routing import Router

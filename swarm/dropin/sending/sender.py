@@ -29,8 +29,8 @@ from swarm.dropin.names import name_program
 from swarm.dropin.pickles.digests import digest_stable
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Copies, Part, Parts, are_plain
-from swarm.dropin.pickles.snapshot import is_own
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import Placement
 from swarm.dropin.pool import PoolSettings

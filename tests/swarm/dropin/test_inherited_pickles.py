@@ -1,5 +1,7 @@
-"""A worker's copy of a global has the order of its sets, and the identity of its NaNs."""
+"""A worker's copy of a global has the order of its sets, and the identity of its NaNs and of libraries' constants."""
 
+import configparser
+import dataclasses
 import math
 import pickle
 import random
@@ -7,6 +9,7 @@ import sys
 
 import numpy as np
 import pytest
+from pygments import token
 
 from swarm.dropin.pickles.inherited import InheritedPickler
 
@@ -116,3 +119,16 @@ def test_nans_keep_their_identity_across_the_frames_of_a_pickle():
     values = copy([np.nan, math.nan, own, float("nan"), 1.5] * 10_000)
     assert [values.count(one) for one in (np.nan, math.nan, *values[2:5])] == [10_000] * 5
     assert math.isnan(values[2])
+
+
+@pytest.mark.parametrize("constant", [token.Error, token.Name.Function, dataclasses.MISSING, configparser._UNSET])
+def test_a_constant_of_a_library_keeps_its_identity(constant):
+    assert copy({"constants": [constant]})["constants"][0] is constant
+
+
+@pytest.mark.parametrize("constant", [token.Error, dataclasses.MISSING])
+def test_a_constant_that_the_program_has_changed_keeps_the_change(constant, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(constant, "label", "changed", raising=False)
+        data = InheritedPickler({}).dumps((len, constant))
+    assert pickle.loads(data)[1].label == "changed"  # noqa: S301
