@@ -26,6 +26,7 @@ from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, i
 from swarm.dropin.resuming.shared_outputs import SharedOutputs
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
 
 __all__: list[str] = []
 
@@ -325,7 +326,7 @@ def _finish() -> None:
 
 
 def _list_unseen(runs: Runs) -> None:
-    """Name the files on which reused calls could depend in a way that is not recorded."""
+    """Name the files and variables on which reused calls could depend in a way that is not recorded."""
     history = runs.history
     has_author = runs.local_tasks.has_author
     with LOCK:
@@ -341,11 +342,13 @@ def _list_unseen(runs: Runs) -> None:
         replaced = {
             show_path(path) for path in history.overwritten if history.has_valid_unknown and not is_script_or_log(path)
         }
+    variables = {escape_line(name) for run in _program.local_runs for name in runs.command_variables.get(run, ())}
     for heading, names in (
         ("The previous run replaced these files after calls that may have read them:", replaced),
         ("These files have changed, but no call is known to depend on them:", unread),
         ("These files appeared during the run whose calls were reused, and are gone:", lost),
         ("Reused calls have run commands, and these files have new times:", touched),
+        ("Reused calls have run commands, and these variables have changed:", variables),
     ):
         if names:
             NOTICES.add(f"{format_list(heading, sorted(names), _MAX_UNSEEN)}\n{_REPEAT_HINT}")

@@ -102,7 +102,18 @@ def list_changed() -> list[str]:
 @functools.cache
 def digest_portable() -> dict[bytes, bytes]:
     """Return the result of ``list_portable`` for a journal, which stores no values."""
-    variables = list_portable(_read_inherited())
+    return _digest_each(list_portable(_read_inherited()))
+
+
+@functools.cache
+def digest_for_commands() -> dict[bytes, bytes]:
+    """Return the same for local commands. This reads no files, because closing one would release its locks."""
+    variables = list_inheritable(_read_inherited())
+    names = (name for name in variables if not (_describes_machine(name) or has_suspect_name(name)))
+    return _digest_each({name: variables[name] for name in names})
+
+
+def _digest_each(variables: Mapping[str, str]) -> dict[bytes, bytes]:
     return {os.fsencode(name): hashlib.sha256(os.fsencode(value)).digest() for name, value in variables.items()}
 
 

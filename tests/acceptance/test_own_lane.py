@@ -347,6 +347,24 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
     assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
 
 
+def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(user):
+    source = """
+        import multiprocessing, subprocess
+        def read(_):
+            return subprocess.check_output("python -B -m tool", shell=True)
+        print(multiprocessing.Pool(1).map(read, [0]))
+        """
+    write_files(user.home, {"tool.py": "print(1)"})
+    user.run(source, "--resume")
+    user.variables["TMUX_PANE"] = "%9"
+    resume_without_advice(user, source)
+    user.variables["LEVEL"] = "2"
+    write_files(user.home, {"tool.py": "print(2)"})
+    messages = " ".join(user.run(source, "--resume").stderr.split())
+    assert "depend on them: tool.py If" in messages
+    assert "variables have changed: LEVEL If" in messages
+
+
 def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_command(user):
     source = """
         import multiprocessing, os

@@ -303,6 +303,7 @@ class LocalRecorder(FileRecorder):
         self.has_commands = True
         if options.get("cwd"):
             self.directories.add(os.path.abspath(os.fsdecode(options["cwd"])))
+            self._note_named(os.fsdecode(options["cwd"]), is_opened=True)
         super()._on_command(_process, args, *others, **options)
 
     def _on_variable(self, _variables: object, key: str | bytes) -> None:
@@ -394,11 +395,12 @@ class LocalRecorder(FileRecorder):
         """Count all members of each named directory or pattern, unless the call has written or chosen some."""
         trees = self._trees
         self._trees = {}
+        existing = [path for path, version in self._named.items() if version != ABSENT]  # any word may be a path
         for path, before in trees.items():
             if before == TOO_LARGE:
                 self._skipped_trees.add(path)
                 continue
-            has_chosen = any(one.startswith(f"{path}/") for one in (*self._named, *self.observations.list_current()))
+            has_chosen = any(one.startswith(f"{path}/") for one in (*existing, *self.observations.list_current()))
             if not has_chosen and observe("tree", os.fsencode(path), math.inf) == before:
                 self._add_observation("tree", path)
 

@@ -70,7 +70,7 @@ class WriteCounter:
         self._has_tls = False
 
     def install(self) -> None:
-        self._descendants = Descendants(is_ignored=is_keeper)
+        self._descendants = Descendants(is_ignored=_writes_no_files)
         communicate = subprocess.Popen.communicate
 
         @functools.wraps(communicate)
@@ -123,7 +123,8 @@ class WriteCounter:
     def add_write(self, size_bytes: int, descriptor: int, _data: object) -> None:
         """Count a call of ``os.write``."""
         read_status, _, _ = _ORIGINALS
-        if not self._budget.is_spent:
+        is_measured = self._starts.get(threading.get_ident())
+        if not (self._budget.is_spent or is_measured):
             self._add(read_status(descriptor).st_ino, size_bytes)
 
     def watch_file(self, file: Any, /, *_args: object, **_options: object) -> None:
@@ -259,3 +260,10 @@ class WriteCounter:
                 raise
 
         return measured
+
+
+def _writes_no_files(pid: int) -> bool:
+    """Return whether a process is a keeper, or the resource tracker that creating a lock can start."""
+    module = sys.modules.get("multiprocessing.resource_tracker")
+    tracker = getattr(module, "_resource_tracker", None)
+    return is_keeper(pid) or pid == getattr(tracker, "_pid", None)

@@ -194,7 +194,7 @@ class OwnLane(ProcessLane):
             return
         values, took_s, has_appended, written, has_commands = reply
         if has_commands:
-            self._recorder.runs.survey.note_commands()
+            self._recorder.runs.note_commands()
         self.has_appended |= has_appended
         self._recorder.note_own_result(min(self._sent_ns.copy().values(), default=math.inf))
         if shared := group.calls[0].shared:

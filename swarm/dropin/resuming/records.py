@@ -130,6 +130,12 @@ class Inherited(_Record, frozen=True):
     variables: dict[bytes, bytes]
 
 
+class RanCommands(_Record, frozen=True):
+    """A run's local calls have run commands. It has the digests of the variables that those have inherited."""
+
+    variables: dict[bytes, bytes]
+
+
 class Defined(_Record, frozen=True):
     """The digest of everything that a function's calls depend on, by its description."""
 
@@ -271,6 +277,7 @@ Record = (
     | Digested
     | Reused
     | Surveyed
+    | RanCommands
 )
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 

@@ -28,6 +28,7 @@ from swarm.dropin.resuming.records import (
     Discarded,
     Inherited,
     Prepares,
+    RanCommands,
     Record,
     Sent,
     Settings,
@@ -41,7 +42,7 @@ from swarm.dropin.resuming.survey import Survey
 from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
-from swarm.privacy.variables import digest_portable
+from swarm.privacy.variables import digest_for_commands, digest_portable
 
 __all__: list[str] = []
 
@@ -82,9 +83,10 @@ class Runs:
         delivered: The earlier tasks whose results the program has seen.
         uses: The shared files on which their calls depend, if their workers have reported that.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
-        changed_variables: For each earlier run whose added hosts had other variables, the name of one.
+        changed_variables: For each earlier run with added hosts, the variables that differ now.
         unchecked: The earlier runs that have not compared the objects which a chunk shares.
         settings: Those of all runs, by their digest.
+        command_variables: For each earlier run whose local calls have run commands, the variables that differ now.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
     """
 
@@ -101,7 +103,11 @@ class Runs:
             one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
         }
         self.changed_packages: Final[list[str | None]] = []
-        self.changed_variables: Final = _find_changed_variables(self.journal.records)
+        self.changed_variables: Final = _find_changed_variables(self.journal.records, Inherited)
+        self.command_variables: Final = _find_changed_variables(self.journal.records, RanCommands)
+        self._has_commands = False
+        # Python removes this attribute before the summary is printed.
+        self._script: Final = os.path.realpath(os.fsencode(getattr(sys.modules["__main__"], "__file__", None) or ""))
         self.had_added_hosts: Final = any(isinstance(one, Inherited) for one in self.journal.records)
         self.unchecked: Final = _list_unchecked(self.journal.records)
         self.settings: Final = {one.digest: one for one in self.journal.records if isinstance(one, Settings)}
@@ -157,14 +163,27 @@ class Runs:
         ]
         return next(iter(min(differences, key=len, default=())), None)
 
+    def note_commands(self) -> None:
+        """Note that local calls have run commands, whose use of variables and code is not observed."""
+        self.survey.note_commands()
+        if not self._has_commands:
+            self._has_commands = True
+            self.journal.add(RanCommands(digest_for_commands()))
+
     def list_unrecorded_changes(
         self, run: int, shared: Sequence[str], directories: Sequence[str] = (_DIRECTORY,)
     ) -> set[bytes]:
         """Return the files in some directories that were changed after a run, and that nothing compares."""
-        changed = iter_changed(directories, self._pauses[run + 1 :], replaced=self.survey.replaced[run])
+        changed = iter_changed(
+            directories,
+            self._pauses[run + 1 :],
+            replaced=self.survey.replaced[run],
+            includes_code=any(one >= run for one in self.command_variables),
+        )
         named = set(map(os.fsencode, directories))
         # tee empties its file before the program starts.
         paths = {path for path in changed if path in named or identify(path, math.inf).size_bytes > 0}
+        paths.discard(self._script)
         if paths:
             paths = select_unrecorded(paths, self.journal.iter_records())
         return {path for path in paths if not (find_root(os.fsdecode(path), shared) or is_script_or_log(path))}
@@ -210,14 +229,15 @@ def _list_unchecked(records: Sequence[Record]) -> set[int]:
     return {run for run, start in enumerate(starts) if not start.checks_chunks}
 
 
-def _find_changed_variables(records: Sequence[Record]) -> dict[int, str]:
+def _find_changed_variables(records: Sequence[Record], kind: type[Inherited | RanCommands]) -> dict[int, set[str]]:
     changed = {}
     run = -1
     for record in records:
         if isinstance(record, Started):
             run += 1
-        elif isinstance(record, Inherited) and (differences := record.variables.items() ^ digest_portable().items()):
-            changed[run] = os.fsdecode(min(differences)[0])
+        elif isinstance(record, kind):
+            present = digest_portable() if kind is Inherited else digest_for_commands()
+            changed[run] = {os.fsdecode(name) for name, _ in record.variables.items() ^ present.items()}
     return changed
 
 

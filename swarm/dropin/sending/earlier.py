@@ -136,7 +136,7 @@ class EarlierResults:
             return "their host is no longer trusted"
         if name := self._recorder.find_replaced_input(attempt, outcomes.environment.read_files):
             return f"{name} has changed"
-        variable = self._recorder.runs.changed_variables.get(attempt.run)
+        variable = min(self._recorder.runs.changed_variables.get(attempt.run, ()), default=None)
         if variable is not None and not outcomes.environment.is_in_place:  # calls in place record those that they read
             return f"the variable {variable} has changed"
         return None

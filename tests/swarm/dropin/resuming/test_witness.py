@@ -256,6 +256,7 @@ def test_threads_and_awaited_processes_are_not_background_jobs(record):
         "os.system('sleep 0.01 & sleep 0.01 & wait')",
         "with subprocess.Popen('cat; true', shell=True, stdin=subprocess.PIPE): os.system('sleep 0.05')",
         "kept = subprocess.Popen('true'); os.waitid(os.P_PID, kept.pid, os.WEXITED | os.WNOWAIT)",
+        "multiprocessing.get_context('spawn').Lock()",
         "call_in_fork(int, DIGEST_LIMITS)",
     ]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
@@ -402,6 +403,8 @@ def test_a_file_to_which_calls_append_is_not_their_input(record, call):
         ("os.fsencode('folder'); open('folder/data')", False),
         ("os.system('cd folder; touch output')", False),
         ("os.system('cd .')", False),
+        ("subprocess.run(['ls', '-l'], cwd='folder')", True),
+        ("subprocess.run(['cat', 'data'], cwd='folder')", False),
     ],
 )
 def test_a_directory_or_a_pattern_that_a_call_only_names_counts_as_a_whole(record, tmp_path, call, counts):
