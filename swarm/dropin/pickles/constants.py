@@ -37,9 +37,7 @@ class Constants:
             self._instances[kind] = {} if is_definition(value) else _find_instances(kind)
         if (found := self._instances[kind].get(id(value))) is None:
             return None
-        attributes = _get_attributes(value)
-        scalars = {name: one for name, one in attributes.items() if type(one) in SCALAR_TYPES}
-        if kind.__hash__ is object.__hash__ and len(scalars) < len(attributes):
+        if kind.__hash__ is object.__hash__ and not SCALAR_TYPES.issuperset(map(type, _get_attributes(value).values())):
             return None  # other globals may share its members, which a separate pickle would copy
         try:
             data = pickle.dumps(value)
@@ -47,7 +45,7 @@ class Constants:
             return None
         if len(data) > _MAX_BYTES or MAIN.encode() in data:
             return None
-        return _LOAD, (found[0], data, scalars)
+        return _LOAD, (found[0], data)
 
 
 def _find_instances(kind: Any) -> dict[int, tuple[str, object]]:
@@ -78,7 +76,7 @@ def _get_attributes(value: object) -> dict[str, object]:
         return {}
 
 
-def _load(name: str, data: bytes, scalars: dict[str, object]) -> object:
+def _load(name: str, data: bytes) -> object:
     """Return the library's object if it equals the copy. This runs on workers, without this module's globals."""
     import contextlib
     import pickle
@@ -89,8 +87,15 @@ def _load(name: str, data: bytes, scalars: dict[str, object]) -> object:
         found = pkgutil.resolve_name(name)
         if pickle.dumps(found) == data:
             return found
-        if type(found) is type(copy) and found == copy and all(vars(found)[key] == scalars[key] for key in scalars):
-            return found
+        if type(found) is not type(copy) or found != copy:
+            return copy
+        for key, value in getattr(copy, "__dict__", {}).items():
+            own = getattr(found, key)
+            # A library may add related constants on demand, so their set can differ between processes.
+            has_relatives = type(value) is set and all(type(one) is type(copy) for one in value | own)
+            if not (has_relatives or own == value):
+                return copy
+        return found
     return copy
 
 

@@ -181,7 +181,7 @@ def _list_members(level: list[Any], kinds: set[type]) -> list[object]:
     for one in _select(level, kinds & {getattr(sys.modules.get("numpy"), "ndarray", None)}):
         members.append(one.base)  # arrays hide their references from the collector
         if one.dtype.hasobject:
-            members.append(one.tolist())
+            members.append(one.ravel().tolist())
     return members
 
 

@@ -127,8 +127,15 @@ def test_a_constant_of_a_library_keeps_its_identity(constant):
 
 
 @pytest.mark.parametrize("constant", [token.Error, dataclasses.MISSING])
-def test_a_constant_that_the_program_has_changed_keeps_the_change(constant, monkeypatch):
+@pytest.mark.parametrize("label", ["changed", ["changed"]])
+def test_a_constant_that_the_program_has_changed_keeps_the_change(constant, label, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(constant, "label", "changed", raising=False)
+        patch.setattr(constant, "label", label, raising=False)
         data = InheritedPickler({}).dumps((len, constant))
-    assert pickle.loads(data)[1].label == "changed"  # noqa: S301
+    assert pickle.loads(data)[1].label == label  # noqa: S301
+
+
+def test_a_constant_keeps_its_identity_if_the_library_has_created_others_since():
+    data = InheritedPickler({}).dumps((len, token.Name))
+    assert token.Name.Unusual in token.Name.subtypes
+    assert pickle.loads(data)[1] is token.Name  # noqa: S301
