@@ -50,7 +50,10 @@ _RUNTIME_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLB
 _SYSTEM_PREFIXES: Final = ("LC_", "CONDA_", "VIRTUAL_ENV", "XDG_")
 _SYSTEM_NAMES: Final = frozenset({"BASH_ENV", "LANG", "LANGUAGE", "SHELL"})
 #: These differ between two terminals, so a run could not be resumed in another if its calls had them.
-_TERMINAL_PREFIXES: Final = ("GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_", "TMUX", "VSCODE_", "WEZTERM_", "WT_")
+_TERMINAL_PREFIXES: Final = (
+    *("ALACRITTY_", "GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_"),
+    *("TMUX", "VSCODE_", "WEZTERM_", "WT_", "ZELLIJ"),
+)
 _TERMINAL_NAMES: Final = frozenset(
     {"COLORTERM", "GPG_TTY", "INVOCATION_ID", "JOURNAL_STREAM", "JPY_PARENT_PID", "LS_COLORS", "MOTD_SHOWN", "PS1"}
     | {"STY", "SYSTEMD_EXEC_PID", "TERMCAP", "WINDOWID", "WSL_INTEROP"}
@@ -90,7 +93,11 @@ def list_portable(environment: Mapping[str, str]) -> dict[str, str]:
 def _describes_machine(name: str) -> bool:
     if name in _SYSTEM_NAMES or name.startswith(_SYSTEM_PREFIXES) or name.lower().endswith("_proxy"):
         return True
-    return name in _TERMINAL_NAMES or name.startswith(_TERMINAL_PREFIXES) or _is_reserved(name)
+    return _describes_terminal(name) or _is_reserved(name)
+
+
+def _describes_terminal(name: str) -> bool:
+    return name in _TERMINAL_NAMES or name in _DISPLAY_VARIABLES or name.startswith(_TERMINAL_PREFIXES)
 
 
 def list_changed() -> list[str]:
@@ -109,7 +116,7 @@ def digest_portable() -> dict[bytes, bytes]:
 def digest_for_commands() -> dict[bytes, bytes]:
     """Return the same for local commands. This reads no files, because closing one would release its locks."""
     variables = list_inheritable(_read_inherited())
-    names = (name for name in variables if not (_describes_machine(name) or has_suspect_name(name)))
+    names = (name for name in variables if not (_describes_terminal(name) or has_suspect_name(name)))
     return _digest_each({name: variables[name] for name in names})
 
 

@@ -119,6 +119,8 @@ class LocalRecorder(FileRecorder):
         self._named: dict[str, Identity | None] = {}
         #: The same for the directories and patterns that it has given to a C library or a subprocess.
         self._trees: dict[str, Identity] = {}
+        #: Those of its commands. Working in a subdirectory does not limit a command to that.
+        self._working_directories: Final[set[str]] = set()
         #: These change all the time, or have too many members.
         self._skipped_trees: Final = {_TEMPORARY, os.environ.get("HOME"), os.environ.get("TMPDIR")}
 
@@ -213,6 +215,7 @@ class LocalRecorder(FileRecorder):
             self._examine_trees()
         if self._named:
             self._examine_named()
+        self._working_directories.clear()
         self.commands = Commands.NONE
         has_inputs = self._task is not None and self.observations.end_call(index, call)
         if has_inputs or self._overwritten or self._temporary:  # the next call must see the same events
@@ -302,8 +305,10 @@ class LocalRecorder(FileRecorder):
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
         self.has_commands = True
         if options.get("cwd"):
-            self.directories.add(os.path.abspath(os.fsdecode(options["cwd"])))
-            self._note_named(os.fsdecode(options["cwd"]), is_opened=True)
+            directory = os.path.abspath(os.fsdecode(options["cwd"]))
+            self.directories.add(directory)
+            self._working_directories.add(directory)
+            self._note_named(directory, is_opened=True)
         super()._on_command(_process, args, *others, **options)
 
     def _on_variable(self, _variables: object, key: str | bytes) -> None:
@@ -395,12 +400,13 @@ class LocalRecorder(FileRecorder):
         """Count all members of each named directory or pattern, unless the call has written or chosen some."""
         trees = self._trees
         self._trees = {}
-        existing = [path for path, version in self._named.items() if version != ABSENT]  # any word may be a path
+        existing = {path for path, version in self._named.items() if version != ABSENT}  # any word may be a path
+        chosen = existing.union(self.observations.list_current()) - self._working_directories
         for path, before in trees.items():
             if before == TOO_LARGE:
                 self._skipped_trees.add(path)
                 continue
-            has_chosen = any(one.startswith(f"{path}/") for one in (*existing, *self.observations.list_current()))
+            has_chosen = any(one.startswith(f"{path}/") for one in chosen)
             if not has_chosen and observe("tree", os.fsencode(path), math.inf) == before:
                 self._add_observation("tree", path)
 

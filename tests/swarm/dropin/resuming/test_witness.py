@@ -403,6 +403,7 @@ def test_a_file_to_which_calls_append_is_not_their_input(record, call):
         ("os.fsencode('folder'); open('folder/data')", False),
         ("os.system('cd folder; touch output')", False),
         ("os.system('cd .')", False),
+        ("os.mkdir('folder/build'); subprocess.run(['ls', os.path.abspath('folder')], cwd='folder/build')", True),
         ("subprocess.run(['ls', '-l'], cwd='folder')", True),
         ("subprocess.run(['cat', 'data'], cwd='folder')", False),
     ],
