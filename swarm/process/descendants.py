@@ -17,6 +17,8 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from swarm.process.platform import read_fields
+
 __all__: list[str] = []
 
 #: Linux has ignored this limit since version 2.4.25.
@@ -24,7 +26,7 @@ _RLIMIT_LOCKS: Final = 10
 #: Process IDs cannot go through a whole cycle in this time.
 _MIN_CYCLE_S: Final = 0.5
 # A recorder replaces the functions in modules' namespaces with wrappers, but not those in a tuple.
-_ORIGINALS: Final = (posix.open, posix.listdir)
+_ORIGINALS: Final = (posix.listdir,)
 
 
 class Status(enum.Enum):
@@ -74,10 +76,10 @@ class Descendants:
 
     def _read_status(self, pid: int) -> Status:
         with contextlib.suppress(OSError):  # it has been reaped since
-            parent = int(_read_fields(pid)[1])
+            parent = int(_read_stat(pid)[1])
             if parent not in (0, os.getpid()) and not self._includes(parent):
                 # If its parent has reaped it and exited in the meantime, this second reading fails.
-                return Status.DEAD_ORPHAN if _read_fields(pid)[0] == b"Z" else Status.ORPHAN
+                return Status.DEAD_ORPHAN if _read_stat(pid)[0] == b"Z" else Status.ORPHAN
         return Status.ATTACHED
 
     def _list_new_pids(self) -> Iterable[int]:
@@ -88,7 +90,7 @@ class Descendants:
         self._searched_at = time.monotonic()
         if 0 < previous_pid <= self._last_pid and self._searched_at - previous_at < _MIN_CYCLE_S:
             return range(previous_pid + 1, self._last_pid + 1)
-        _, list_directory = _ORIGINALS
+        [list_directory] = _ORIGINALS
         try:
             pids = {int(name) for name in list_directory("/proc") if name.isdigit()}
         except OSError:
@@ -98,7 +100,7 @@ class Descendants:
 
     def _includes(self, pid: int) -> bool:
         try:
-            if resource.prlimit(pid, _RLIMIT_LOCKS)[0] == self._mark:
+            if self._is_marked(pid):
                 # A thread that has just ended would otherwise pass for a process.
                 return not _is_own_thread(pid) and posix.access(f"/proc/{pid}", os.F_OK)
         except ProcessLookupError:
@@ -106,6 +108,11 @@ class Descendants:
         except OSError:  # it has another user, as after sudo
             pass
         return _is_child(pid)
+
+    def _is_marked(self, pid: int) -> bool:
+        if hasattr(resource, "prlimit"):  # a Python that was built for an old C library lacks it
+            return resource.prlimit(pid, _RLIMIT_LOCKS)[0] == self._mark
+        return b"%d" % self._mark in read_fields(f"/proc/{pid}/limits")
 
 
 def _is_own_thread(pid: int) -> bool:
@@ -123,20 +130,11 @@ def _is_child(pid: int) -> bool:
 def _read_last_pid() -> int:
     """Return the ID that was assigned last, or 0 if the system does not tell."""
     try:
-        return int(_read("/proc/sys/kernel/ns_last_pid"))
+        return int(read_fields("/proc/sys/kernel/ns_last_pid")[0])
     except OSError:
         return 0
 
 
-def _read_fields(pid: int) -> list[bytes]:
-    """Return a process's state, the ID of its parent, and further fields."""
-    return _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
-
-
-def _read(path: str) -> bytes:
-    open_descriptor, _ = _ORIGINALS
-    descriptor = open_descriptor(path, os.O_RDONLY)
-    try:
-        return os.read(descriptor, 512)
-    finally:
-        os.close(descriptor)
+def _read_stat(pid: int) -> list[bytes]:
+    """Return a process's state, the ID of its parent, and further fields. Its name may contain spaces."""
+    return b" ".join(read_fields(f"/proc/{pid}/stat")).rpartition(b")")[2].split()

@@ -499,7 +499,7 @@ def find_descriptor_path(descriptor: int) -> str:
 def list_shared_mappings() -> frozenset[str]:
     """Return the paths of the files that this process can change through its memory. Only Linux tells."""
     try:
-        pages = _read_fields("/proc/self/statm")
+        pages = read_fields("/proc/self/statm")
         return _read_shared_mappings(os.getpid(), int(pages[0]) - int(pages[5]))
     except OSError:
         return frozenset()
@@ -515,10 +515,11 @@ def _read_shared_mappings(_pid: int, _pages: int) -> frozenset[str]:
     return frozenset(map(os.fsdecode, _SHARED_MAPPING.findall(table)))
 
 
-def _read_fields(path: str) -> list[bytes]:
+def read_fields(path: str) -> list[bytes]:
+    """Return the words of a small file in ``/proc``. No recorder sees this."""
     descriptor = _open_for_reading(path)  # a call could close one that stayed open
     try:
-        return os.read(descriptor, 128).split()
+        return os.read(descriptor, 4096).split()
     finally:
         os.close(descriptor)
 

@@ -217,13 +217,17 @@ def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_fa
 
 
 JOBS = """
-import ctypes, multiprocessing, select, threading
-from swarm.dropin.forks import DIGEST_LIMITS, call_in_fork
+import ctypes, multiprocessing, resource, threading
+from swarm.dropin.forks import Keeper
 os.mkfifo("gate")
-JOB = "sh -c 'echo > gate'"
+JOB = "sh -c 'echo $$ > gate'"
 def finish():
-    pathlib.Path("gate").read_text()
-    time.sleep(0.05)
+    pid = int(pathlib.Path("gate").read_text())
+    try:
+        while pathlib.Path(f"/proc/{pid}/stat").read_text().split()[2] != "Z":
+            time.sleep(0.01)
+    except OSError:
+        pass
 """
 
 
@@ -231,6 +235,7 @@ def finish():
     "calls",
     [
         ["os.system(f'{JOB} &'); finish()"],
+        ["vars(resource).pop('prlimit', None); os.system(f'{JOB} &'); finish()"],
         ["subprocess.run(f'setsid env -i {JOB} &', shell=True); finish()"],
         ["ctypes.CDLL(None).system(f'{JOB} &'.encode()); time.sleep(0.6)", "finish()"],
         ["multiprocessing.Process(target=time.sleep, args=(60,), daemon=True).start()"],
@@ -244,8 +249,7 @@ def test_calls_beside_a_background_job_are_not_reused(record, calls):
 
 
 def test_a_background_job_that_has_ended_does_not_count_for_later_calls(record):
-    start = "os.system(f'{JOB} & echo $! > pid'); job = os.pidfd_open(int(open('pid').read()))"
-    calls = [start, "finish(); select.select([job], [], [])", "pass", "time.sleep(0.6)"]
+    calls = ["os.system(f'{JOB} &')", "finish()", "pass", "time.sleep(0.6)"]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
     assert [tasks.is_complete(("job", number)) for number in range(4)] == [False, False, True, True]
 
@@ -257,7 +261,8 @@ def test_threads_and_awaited_processes_are_not_background_jobs(record):
         "with subprocess.Popen('cat; true', shell=True, stdin=subprocess.PIPE): os.system('sleep 0.05')",
         "kept = subprocess.Popen('true'); os.waitid(os.P_PID, kept.pid, os.WEXITED | os.WNOWAIT)",
         "multiprocessing.get_context('spawn').Lock()",
-        "call_in_fork(int, DIGEST_LIMITS)",
+        "keeper = Keeper(None)",
+        "keeper.close()",
     ]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
     assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == calls
