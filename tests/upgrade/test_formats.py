@@ -29,6 +29,8 @@ from tests.upgrade import store_crawls as recorded
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 
 HERE = Path(__file__).parent
+#: The recording of a ledger and the start of a test take less than this together.
+MAX_UPTIME_S = 600
 #: The formats that were recorded with ``--exports``.
 WITH_EXPORTS = ("format_4", "format_5", "format_6", "format_7")
 PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(("format_3", *WITH_EXPORTS), recorded.LOGIN_CRAWL)}
@@ -72,13 +74,17 @@ def _start_root(scene: Scene, home: Path, *options: str) -> Root:
 
 
 def _check_responses(root: Root, home: Path) -> None:
-    for path, expected in json.loads((home / "responses.json").read_text()).items():
+    responses = json.loads((home / "responses.json").read_text())
+    unfinished = {job["id"] for job in responses["/v1/jobs"]["items"] if not job["done"]}
+    for path, expected in responses.items():
         response = without_new_fields(root.api.call("GET", path).ok(), expected)
         if path == "/v1/tasks":
+            # The root extends the deadlines of unfinished jobs by its downtime. Most ledgers are from the future.
             for task, before in zip(response["items"], expected["items"], strict=True):
-                # The root extends the deadlines of unfinished jobs by its downtime.
-                extension_s = task.pop("expires_at") - before.pop("expires_at")
-                assert 0 <= extension_s <= max(0, time.time() - before["created_at"])
+                age_s = time.time() - before["created_at"]
+                if before["job"] in unfinished and age_s > 0:
+                    extension_s = task.pop("expires_at") - before.pop("expires_at")
+                    assert age_s - MAX_UPTIME_S < extension_s <= age_s
         assert response == expected, path
 
 
