@@ -543,7 +543,7 @@ def test_a_thread_may_use_a_pool_after_the_main_thread_has_returned(user):
 
 def test_a_pickling_error_within_a_call_does_not_repeat_it(user):
     user.compare("""
-        import joblib, pickle
+        import joblib, pickle, threading
         def fail():
             print("called", flush=True)
             raise pickle.PicklingError("Could not pickle the task to send it to the workers.")
@@ -551,6 +551,10 @@ def test_a_pickling_error_within_a_call_does_not_repeat_it(user):
             joblib.Parallel(2)([joblib.delayed(fail)()])
         except pickle.PicklingError as error:
             print(error)
+        # Even under python, loky warns of a leak if the program exits while this thread removes a semaphore.
+        for thread in threading.enumerate():
+            if thread.name == "QueueFeederThread":
+                thread.join(10)
         """)
 
 

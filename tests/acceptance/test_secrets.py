@@ -194,7 +194,7 @@ for function, args in ((elsewhere, []), (in_shell, []), (in_copy, ["OPENAI"])):
 def test_each_file_gets_one_decision(caller):
     files = {"pkg/__init__.py": "def f(): return 1", "pkg/local_settings.py": "", ".gitignore": "local_*"}
     files |= {"secrets.py": "", ".env": "DB_PW=hunter22\nREGION=eu-west-1"}
-    source = "import multiprocessing, pkg, secrets\nprint(multiprocessing.Pool().apply(pkg.f))"
+    source = "import multiprocessing, pkg, secrets\nwith multiprocessing.Pool() as pool: print(pool.apply(pkg.f))"
     write_files(caller.home / "one", files | {"main.py": source})
     listing = caller.run(SWARM, "python", "--dry-run", "--files", "one", "one/main.py").stdout
     for text in (listing, caller.compare("one/main.py", options=["--files", "one"])[0]):
