@@ -181,6 +181,9 @@ SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})", _USE
 REGISTRATION: Final = Obstacle(
     USED, "a registration that cannot be sent ({})", "Register it in the pool's initializer."
 )
+CLASS_SETUP: Final = Obstacle(
+    USED, "an object whose class would lack an attribute on workers ({})", "Create that object in the call."
+)
 
 # What the pool or its swarm is.
 UNSENDABLE: Final = Obstacle("unsendable", "workers cannot help:\n\t{}")

@@ -20,6 +20,7 @@ from types import GetSetDescriptorType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.pickles.class_setups import record_class
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_sites import Variable, is_library
 from swarm.dropin.pickles.own_modules import is_own
@@ -116,6 +117,8 @@ def _note_import(module: str) -> None:
 
 def _record(module: str) -> None:
     for name, value in dict(get_namespace(module)).items():
+        if issubclass(type(value), type):
+            record_class(value)
         if name[0] == "_":
             continue
         if type(value) in _PLAIN_TYPES or issubclass(type(value), dict):

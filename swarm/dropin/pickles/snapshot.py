@@ -32,6 +32,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
+from swarm.dropin.pickles.class_setups import find_class_setup
 from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler
 from swarm.dropin.pickles.own_modules import is_own, list_own_modules
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
@@ -64,11 +65,13 @@ class Reading(NamedTuple):
         result: What the form has returned, or an exception.
         modules: The modules of the objects in the value. Those that are in it themselves are true.
         definitions: The marks of the program's functions and classes in it.
+        class_setups: The results of ``find_class_setup`` for its objects.
     """
 
     result: Any
     modules: dict[str, bool]
     definitions: list[tuple[int, int]]
+    class_setups: set[str]
     took_s: float = 0.0
 
 
@@ -219,11 +222,13 @@ def _adopt_id(value: Any) -> None:
 
 
 def _record(value: object, known: Mapping[str, object], form: Form) -> Reading:
-    reading = Reading(None, {}, [])
+    reading = Reading(None, {}, [], set())
 
     def note(one: Any) -> None:
         check_portable(one)
         _adopt_id(one)
+        if setup := find_class_setup(one):
+            reading.class_setups.add(setup)
         if issubclass(type(one), ModuleType):
             reading.modules[one.__name__] = True
             return

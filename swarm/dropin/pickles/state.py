@@ -47,6 +47,7 @@ from swarm.dropin.encoding.pickling import (
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, Limits
 from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
+from swarm.dropin.pickles.class_setups import find_class_setup
 from swarm.dropin.pickles.digests import digest_inherited, digest_stable
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.references import Pickled
@@ -114,6 +115,7 @@ class State:
         stored: Those that the code assigns to.
         called: The functions of the calls, in order. A class stands for its instances.
         redefined: The globals that cannot be pickled, and would get second copies of classes that processes have.
+        class_setups: The attributes that the classes of the pickled objects would lack on workers.
         pickling_s: The CPU time that pickling the globals has taken.
         size_bytes: The size of the pickles that have been digested.
         line: The line of the main module that was running.
@@ -143,6 +145,7 @@ class State:
         self.stored: Final[set[Global]] = set()
         self.called: Final[dict[object, object]] = {}
         self.redefined: Final[list[str]] = []
+        self.class_setups: Final[set[str]] = set()
         self.pickling_s = 0.0
         self.size_bytes = 0
         self.line: Final[int] = _find_main_line() if origin is None else origin.line
@@ -234,13 +237,15 @@ class State:
             self._followed += 1
         for module in self._origin.modules - self.modules:
             self._add_module(module)
+        self.class_setups.update(self._origin.class_setups)
 
     def list_main_names(self) -> set[str]:
         return set(self._namespaces[MAIN])
 
     def measure(self) -> tuple[int, ...]:
         """Return a value that changes whenever a pickle needs something new."""
-        return len(self._visited), len(self.modules), len(self.names), len(self.words), len(self._referenced)
+        found = (self._visited, self.modules, self.names, self.words, self._referenced, self.class_setups)
+        return tuple(map(len, found))
 
     def release(self) -> None:
         """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
@@ -372,6 +377,7 @@ class State:
         """Pickle a global outside of this process, and note what it uses."""
         reading = self.snapshot.read(key, value, form, limits, self._get_search_branch)
         self.pickling_s += reading.took_s
+        self.class_setups.update(reading.class_setups)
         for module, is_referenced in reading.modules.items():
             self._add_module(module)
             if is_referenced:
@@ -538,6 +544,8 @@ class State:
         is_module = issubclass(type(value), ModuleType)
         if not (is_module or is_definition(value) or is_named_type(value)):
             self._add_module(type(value).__module__)
+            if setup := find_class_setup(value):
+                self.class_setups.add(setup)
             return
         earlier = self.measure(), len(self._scanned)
         if is_module:

@@ -43,6 +43,8 @@ class Definitions:
                 self._refuse(reasons.LIBRARY_CLASS.about(kind.__qualname__))
         for name in self._state.redefined:
             self._refuse(reasons.REDEFINED_CLASS.about(name))
+        for name in sorted(self._state.class_setups):
+            self._refuse(reasons.CLASS_SETUP.about(name))
 
     def check_reducers(self) -> None:
         """Check for a reducer that results may need. Workers do not use ``ForkingPickler``."""

@@ -297,3 +297,33 @@ def test_only_the_classes_that_a_library_may_keep_elsewhere_stay_here(tmp_path):
     write_files(tmp_path, {"site-packages/lib.py": CLASS_LIBRARY, "main.py": CLASSES})
     remedy = "To let workers help, move {} to a module, and import it from there."
     assert run(tmp_path, "main.py") == [remedy.format(name) for name in ("Cross", "Blur", "Run")]
+
+
+LEXERS = """
+import json, swarm.dropin.core
+from http import HTTPStatus
+from pygments.lexers import JsonLexer, PythonLexer
+from swarm.dropin.pickles.state import State
+from swarm.dropin.sending.definitions import Definitions
+
+LEXERS = [PythonLexer()]
+own = State()
+own.snapshot.keep()
+own.pickle_part({})
+sent = State(origin=own, uses_keeper=True)
+sent.follow()
+sent.take_layer()
+obstacles = []
+Definitions(sent, obstacles.append).check_copies()
+print(json.dumps([one.cause for one in obstacles]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("call", "is_refused"),
+    [("LEXERS[0]", True), ("lambda: LEXERS", True), ("(lambda: PythonLexer(), JsonLexer(), HTTPStatus.OK)", False)],
+)
+def test_an_object_stays_here_if_creating_it_has_completed_its_class(tmp_path, call, is_refused):
+    write_files(tmp_path, {"main.py": LEXERS.format(call)})
+    cause = "an object whose class would lack an attribute on workers (PythonLexer._tokens)"
+    assert run(tmp_path, "main.py") == ([cause] if is_refused else [])
