@@ -13,9 +13,10 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, NoReturn
 
-from swarm.process.platform import make_expendable
+from swarm.process.platform import count_written_bytes, make_expendable, read_fields
 
 __all__: list[str] = []
 
@@ -29,6 +30,9 @@ _NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 #: The keepers that have not been reaped yet.
 _keeper_pids: Final[set[int]] = set()
+#: Reaping a keeper adds its writes, such as its heartbeats, to the kernel's count for this process.
+_reaped: Final = SimpleNamespace(written_bytes=0, lock=threading.Lock())
+os.register_at_fork(after_in_child=lambda: vars(_reaped).update(written_bytes=0, lock=threading.Lock()))
 
 
 class Limits(NamedTuple):
@@ -110,9 +114,10 @@ class Keeper(Fork):
         pid, self._pid = self._pid, 0
         with contextlib.suppress(OSError, RuntimeError):  # the program has reaped it, or Python is exiting
             if pid and os.waitpid(pid, os.WNOHANG) == (0, 0):
+                written_bytes = _read_written_bytes(pid)
                 os.killpg(pid, signal.SIGKILL)
                 # Freeing its memory takes some milliseconds.
-                _thread.start_new_thread(_reap, (pid,))
+                _thread.start_new_thread(_reap, (pid, written_bytes))
             else:
                 _keeper_pids.discard(pid)
         super().close()
@@ -128,9 +133,27 @@ def is_keeper(pid: int) -> bool:
     return pid in _keeper_pids
 
 
-def _reap(pid: int) -> None:
+def count_without_keepers() -> float:
+    """Return ``count_written_bytes()`` without the writes of keepers, which are no call's outputs."""
+    with _reaped.lock:
+        return float(count_written_bytes() - _reaped.written_bytes)
+
+
+def _read_written_bytes(pid: int) -> int:
+    try:
+        fields = read_fields(f"/proc/{pid}/io")
+        return int(fields[fields.index(b"wchar:") + 1])
+    except (OSError, ValueError):  # only Linux tells
+        return 0
+
+
+def _reap(pid: int, written_bytes: int) -> None:
     with contextlib.suppress(ChildProcessError):
-        os.waitpid(pid, 0)
+        if sys.platform == "linux":
+            os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # a count need not wait for this
+        with _reaped.lock:
+            os.waitpid(pid, 0)
+            _reaped.written_bytes += written_bytes
     _keeper_pids.discard(pid)
 
 

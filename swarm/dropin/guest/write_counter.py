@@ -25,7 +25,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.synchronize import SemLock
 from typing import Any, Final
 
-from swarm.dropin.forks import is_keeper
+from swarm.dropin.forks import count_without_keepers, is_keeper
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.resuming.records import Identity
 from swarm.functions.wrappers import hide_frame, watch_method
@@ -66,24 +66,16 @@ class WriteCounter:
         self._starts: Final[dict[int, list[float]]] = collections.defaultdict(list)
         self._descendants: Descendants | None = None
         self._commands: Final[weakref.WeakValueDictionary[int, Any]] = weakref.WeakValueDictionary()
+        #: The IDs of the commands that have closed an output since the last count.
+        self._ending: Final[set[int]] = set()
         self._has_other_database = False
         self._has_tls = False
 
     def install(self) -> None:
         self._descendants = Descendants(is_ignored=_writes_no_files)
-        communicate = subprocess.Popen.communicate
-
-        @functools.wraps(communicate)
-        def count_output(*args: Any, **options: Any) -> Any:
-            outputs = communicate(*args, **options)
-            for output in filter(None, outputs):
-                self._known_bytes += len(output.encode(errors="replace") if isinstance(output, str) else output)
-            return outputs
-
-        subprocess.Popen.communicate = count_output  # type: ignore[method-assign]
+        subprocess.Popen._communicate = self._count_collected(subprocess.Popen._communicate)  # type: ignore[attr-defined]
         watch_method(subprocess.Popen, "_close_pipe_fds", self._add_command)  # it is called once a command has started
         watch_method(subprocess.Popen, "_handle_exitstatus", self.note_command_end)
-        watch_method(os._wrap_close, "__init__", self._watch_output)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
         watch_method(socket.socket, "__init__", self._watch_tls)  # importing ssl now would be slow
@@ -98,17 +90,19 @@ class WriteCounter:
         self.compiled_bytes = 0
         # The orphan of an earlier task may work for this one, and exit before its end.
         self.has_background_job = Status.ORPHAN in self._search_descendants()
-        self._known_bytes = count_written_bytes()
+        self._known_bytes = count_without_keepers()
 
     def count_unknown(self) -> float:
         """Return the rest of what the process and its finished commands have written during the task, or NaN."""
         for reference in self._commands.valuerefs():
             if command := reference():
-                command.poll()  # the call may not have waited for it
+                with contextlib.suppress(subprocess.TimeoutExpired):  # the call may not have waited for it
+                    command.wait(_COMMAND_EXIT_S if command.pid in self._ending else 0)
+        self._ending.clear()
         if self.has_background_job or self._search_descendants():
             self.has_background_job = True
             return math.nan
-        return count_written_bytes() - self._known_bytes
+        return count_without_keepers() - self._known_bytes
 
     def note_command_end(self, *_args: object, **_options: object) -> None:
         """Look for the background jobs that a command has left. They may have gone by the end of the task."""
@@ -181,23 +175,43 @@ class WriteCounter:
 
     def _add_command(self, command: subprocess.Popen[Any], *_descriptors: int) -> None:
         self._commands[command.pid] = command
+        for stream in filter(None, (command.stdout, command.stderr)):
+            self._watch_output(stream, command.pid)
 
     def _search_descendants(self) -> set[Status]:
         return set() if self._descendants is None else self._descendants.search()
 
-    def _watch_output(self, _wrapper: object, stream: Any, process: subprocess.Popen[str]) -> None:
-        """Count the output of ``os.popen``, and reap the command at its end. Few programs close that stream."""
-        raw = stream.buffer.raw
+    def _count_collected(self, communicate: Callable[..., Any]) -> Callable[..., Any]:
+        """Wrap the part of ``Popen.communicate`` that reads from descriptors, and so bypasses the streams."""
+
+        @functools.wraps(communicate)
+        def count(command: Any, *args: Any, **options: Any) -> Any:
+            earlier_bytes = _measure_collected(command)
+            try:
+                return communicate(command, *args, **options)
+            except BaseException as exc:
+                hide_frame(exc)
+                raise
+            finally:
+                size_bytes = _measure_collected(command) - earlier_bytes
+                self._known_bytes += size_bytes
+
+        return count
+
+    def _watch_output(self, stream: Any, pid: int) -> None:
+        """Count what is read from a command's pipe."""
+        buffer = getattr(stream, "buffer", stream)
+        raw = getattr(buffer, "raw", None)
+        if raw is None or self._budget.is_spent:  # an unbuffered stream may be read one byte at a time
+            return
         descriptor = raw.fileno()
         base = type(raw)
         get_raw = weakref.ref(raw)  # a cycle would delay its closing
-        get_process = weakref.ref(process)
 
         def count(size_bytes: int, *, is_last: bool) -> None:
             self._known_bytes += size_bytes
-            if is_last and (command := get_process()):
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    command.wait(_COMMAND_EXIT_S)
+            if is_last:
+                self._ending.add(pid)
 
         def readall() -> bytes:
             data: bytes = base.readall(get_raw())
@@ -260,6 +274,11 @@ class WriteCounter:
                 raise
 
         return measured
+
+
+def _measure_collected(command: subprocess.Popen[Any]) -> int:
+    outputs = getattr(command, "_fileobj2output", {})
+    return sum(len(piece) for pieces in outputs.values() for piece in pieces)
 
 
 def _writes_no_files(pid: int) -> bool:
