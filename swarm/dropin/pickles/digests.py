@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import pickle
+import re
 from collections.abc import Callable, Mapping
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from blake3 import blake3
 
-from swarm.dropin.encoding.pickling import VOLATILE_PATTERN, DigestingPickler, has_volatile, remove_volatile
+from swarm.dropin.encoding.pickling import (
+    VOLATILE_PATTERN,
+    DescribingPickler,
+    DigestingPickler,
+    has_volatile,
+    remove_volatile,
+)
 from swarm.dropin.pickles.bulk import BulkPickler
 
 __all__: list[str] = []
 
 _MAX_DIGESTED_BYTES: Final = 10**9
+_ADDRESS: Final = re.compile(r"(?<=\w:)[0-9]{6,20}")
 
 _hash: Final = SimpleNamespace(create=blake3)
 
@@ -27,7 +36,29 @@ class Digest(NamedTuple):
     size_bytes: int
 
 
-class _Digester(BulkPickler, DigestingPickler):
+class Describer(BulkPickler, DescribingPickler):
+    """A pickler for the fingerprint of one global.
+
+    A class's attributes may contain the addresses of classes, as a Pydantic schema does. Those differ in each run.
+    """
+
+    def dump(self, value: object) -> None:
+        if issubclass(type(value), type):  # examining every string of other values would be slow
+            self.persistent_id = functools.partial(_remove_addresses, set())
+        super().dump(value)
+
+
+def _remove_addresses(addresses: set[str], value: object) -> str | None:
+    """Return a string without the addresses of the classes that precede it, or None if the value has none."""
+    if issubclass(type(value), type):
+        addresses.add(str(id(value)))
+    if type(value) is not str or ":" not in value:
+        return None
+    text = _ADDRESS.sub(lambda match: "" if match[0] in addresses else match[0], value)
+    return None if text == value else text
+
+
+class _Digester(Describer, DigestingPickler):
     """The pickler of a global, which may have millions of objects."""
 
     @property

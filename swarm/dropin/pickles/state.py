@@ -37,7 +37,6 @@ from swarm.dropin.encoding import library_options
 from swarm.dropin.encoding.definitions import Reduced, is_dispatcher, is_named_type
 from swarm.dropin.encoding.pickling import (
     MAIN,
-    DescribingPickler,
     Pickler,
     find_main_name,
     is_definition,
@@ -48,7 +47,7 @@ from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, 
 from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.class_setups import find_class_setup
-from swarm.dropin.pickles.digests import digest_inherited, digest_stable
+from swarm.dropin.pickles.digests import Describer, digest_inherited, digest_stable
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
@@ -244,8 +243,8 @@ class State:
 
     def measure(self) -> tuple[int, ...]:
         """Return a value that changes whenever a pickle needs something new."""
-        found = (self._visited, self.modules, self.names, self.words, self._referenced, self.class_setups)
-        return tuple(map(len, found))
+        names = (self.modules, self.names, self.words, self._referenced, self.class_setups)
+        return len(self._visited), *map(len, names)
 
     def release(self) -> None:
         """Let go of the program's objects, so that they are finalised when it expects. Nothing can be pickled later."""
@@ -745,12 +744,8 @@ def _list_type_nodes(node: ast.AST) -> list[object]:
     return list(ast.iter_child_nodes(node))
 
 
-class _Describer(BulkPickler, DescribingPickler):
-    pass
-
-
 def _describe(value: object, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
-    return _Describer(known, inspect).dumps(value)
+    return Describer(known, inspect).dumps(value)
 
 
 def _pickle_initializer(value: Any, known: Mapping[str, object], inspect: Callable[[Any], None]) -> bytes:
