@@ -127,6 +127,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("stuck_call", True),
         ("kept_here", False),
         ("library_secret", False),
+        ("opaque_setting", False),
         ("registered_dialect", False),
         ("spawn_loaded", False),
     ],

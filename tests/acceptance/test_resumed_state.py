@@ -269,6 +269,24 @@ def test_settings_of_a_large_project_are_recorded_later(user):
     assert user.run(LARGE.format(2), "--resume").stdout.startswith("2 ")
 
 
+PARSER = """
+import multiprocessing, os
+from lxml import etree
+etree.set_default_parser(etree.XMLParser(remove_comments={}))
+def count():
+    return len(etree.fromstring("<a><!-- --><b/></a>")), os.urandom(8).hex()
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(*pool.apply(count))
+"""
+
+
+def test_a_setting_without_a_pickle_is_compared_by_the_programs_source(user):
+    first = user.run(PARSER.format(True))
+    assert first.stdout.startswith("1 ")
+    assert user.run(PARSER.format(True), "--resume").stdout == first.stdout
+    assert user.run(PARSER.format(False), "--resume").stdout.startswith("2 ")
+
+
 FRAGILE = """
 import multiprocessing, os, sys, threading
 import numpy

@@ -22,8 +22,8 @@ from swarm.dropin.forks import ForkFailed
 from swarm.dropin.keys.fingerprints import list_imported
 from swarm.dropin.loading import load
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_sites import Variable, list_sites, list_source_files
-from swarm.dropin.pickles.library_values import Address, Description, describe_variables
+from swarm.dropin.pickles.library_sites import Site, Variable, list_sites, list_source_files
+from swarm.dropin.pickles.library_values import Address, Description, describe_variables, is_opaque
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pickles.uses import read_source
 from swarm.dropin.recorder import digest_value
@@ -60,14 +60,10 @@ def record_settings(program: Globals, state: State, runs: Runs, *, has_libraries
     }
 
     def record(digest: bytes = b"") -> Settings:
-        described = _describe_libraries(program, sources, packages) if has_libraries else []
-        complete = (
-            values
-            if described is not None
-            else values | {"the program's source": digest_value(sorted(sources.items()))}
-        )
+        described, is_exact = _describe_libraries(program, sources, packages) if has_libraries else ([], True)
+        complete = values if is_exact else values | {"the program's source": digest_value(sorted(sources.items()))}
         digest = digest or digest_value((complete, described))[:DIGEST_BYTES]
-        settings = Settings(digest, complete, pickle.dumps(described or []))
+        settings = Settings(digest, complete, pickle.dumps(described))
         if runs.settings.setdefault(digest, settings) is settings:
             runs.journal.add(settings)
         return settings
@@ -101,24 +97,24 @@ def _defer(step: Callable[[], object], delay_s: float) -> None:
 
 def _describe_libraries(
     program: Globals, sources: Mapping[str, bytes], packages: frozenset[str]
-) -> list[tuple[tuple[object, ...], Description]] | None:
-    """Return the fields and the description of each variable that the program may have set, or None if that fails."""
+) -> tuple[list[tuple[tuple[object, ...], Description]], bool]:
+    """Describe the variables that the program may have set, and return whether that would show every change."""
     try:
-        named = _list_variables(frozenset(sources.items()), packages, len(sys.modules))
+        sites = _list_sites(frozenset(sources.items()), packages, len(sys.modules))
+        named = list(dict.fromkeys(variable for site in sites for variable in site.variables))
         variables = named + program.list_changed_variables(sys.stdlib_module_names - packages)
         found = _describe(program, variables, sources)
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
-        return None
-    return [(tuple(one), found[one.address]) for one in variables if one.address in found]
+        return [], False
+    replaced = {one.address for site in sites for one in site.list_replaced()}
+    is_exact = not any(is_opaque(found[address]) for address in replaced & found.keys())
+    return [(tuple(one), found[one.address]) for one in variables if one.address in found], is_exact
 
 
 @functools.lru_cache(maxsize=8)  # a program may create many pools
-def _list_variables(
-    sources: frozenset[tuple[str, bytes]], packages: frozenset[str], _module_count: int
-) -> list[Variable]:
+def _list_sites(sources: frozenset[tuple[str, bytes]], packages: frozenset[str], _module_count: int) -> list[Site]:
     modules = {module for module, _ in sources} - {MAIN}
-    sites = list_sites(modules, lambda module: module.partition(".")[0].lstrip("_") in packages)
-    return list(dict.fromkeys(variable for site in sites for variable in site.variables))
+    return list(list_sites(modules, lambda module: module.partition(".")[0].lstrip("_") in packages))
 
 
 def find_difference(old: Settings, new: Settings, program: Globals) -> str | None:

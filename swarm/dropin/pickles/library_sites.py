@@ -33,7 +33,7 @@ OPTIONS: Final = re.compile(
 #: These describe a process or a machine, or else ``settings`` and ``library_options`` send them.
 _EXCLUDED: Final = re.compile(
     r"(_?(asyncio|atexit|builtins|concurrent|decimal|faulthandler|gc|importlib|IPython|joblib|logging|multiprocessing"
-    r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)|mpmath\.mp"
+    r"|os|posix|pytest|random|resource|signal|site|swarm|sys|tempfile|threading|tqdm|typing|warnings)"
     r"|time\.(altzone|daylight|timezone|tzname)"
     rf"|numpy\.random|{OPTIONS.pattern})\b"
 )
@@ -85,6 +85,10 @@ class Site(NamedTuple):
     is_setter: bool = False
     is_registration: bool = False
     sources: frozenset[str] = frozenset()
+
+    def list_replaced(self) -> list[Variable]:
+        """Return the variables that get their whole value from the program."""
+        return [one for one in self.variables if one.setter or self.use.action is Action.ASSIGN]
 
     def passes_own_code(self) -> bool:
         """Return whether it decorates one of the program's definitions, or has one as an argument."""
@@ -186,7 +190,8 @@ def _list_shared(sites: list[Site]) -> Iterator[Site]:
         if found and all(map(is_library, found)):
             first = min(found, key=lambda one: len(one.module))
             target = first._replace(path=(*first.path, *site.target.path[1:]))
-            yield site._replace(target=target, variables=(_normalize(target),))
+            if is_library(target):
+                yield site._replace(target=target, variables=(_normalize(target),))
 
 
 def _is_unshared(value: object) -> bool:

@@ -47,6 +47,12 @@ def describe_variables(addresses: Sequence[Address]) -> dict[Address, Descriptio
     return found
 
 
+def is_opaque(description: Description) -> bool:
+    """Return whether a value has neither a pickle nor a name, so that all instances of its class seem equal."""
+    _, digest, _, items = description
+    return items is None and digest.isascii() and digest.endswith(b":")
+
+
 def _describe(value: Any, depth: int) -> Description:
     kind = type(value)
     items = None

@@ -15,7 +15,7 @@ from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
 from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
-from swarm.dropin.pickles.library_values import Address, Description
+from swarm.dropin.pickles.library_values import Address, Description, describe_variables, is_opaque
 from swarm.dropin.pickles.library_watch import select_settings
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.state import Layer, State
@@ -56,6 +56,7 @@ class Libraries:
         for site in sites:
             if site.target.module in used:
                 self._report_unseen(site, state)
+                self._report_opaque(site, state)
         return _build_layer(list(self._select_sendable(changes, sites, all_sites)), state)
 
     def _select_sendable(
@@ -101,6 +102,17 @@ class Libraries:
             if change.keys not in found:  # the source and the values may show the same one
                 found.add(change.keys)
                 yield change
+
+    def _report_opaque(self, site: Site, state: State) -> None:
+        """Report the variables that seem unchanged only because nothing can be read from their values."""
+        if site.use.function and site.target.path[-1] in state.names:  # calls repeat it
+            return
+        unchanged = {one.address: one for one in site.list_replaced() if str(one) not in self._changed}
+        if unchanged:
+            found = self._program.run_as_inherited(functools.partial(describe_variables, list(unchanged)))
+            for address, description in found.items():
+                if is_opaque(description):
+                    self._router.refuse(reasons.UNCOMPARED_SETTING.about(unchanged[address]))
 
     def _find_obstacle(self, change: Change, sites: Sequence[Site], uncertain: Collection[str]) -> Obstacle | None:
         name = str(change.variable)

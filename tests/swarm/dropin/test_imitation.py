@@ -327,3 +327,19 @@ def test_an_object_stays_here_if_creating_it_has_completed_its_class(tmp_path, c
     write_files(tmp_path, {"main.py": LEXERS.format(call)})
     cause = "an object whose class would lack an attribute on workers (PythonLexer._tokens)"
     assert run(tmp_path, "main.py") == ([cause] if is_refused else [])
+
+
+CONTEXT = """
+import json, sys
+sys.path.append(sys.path[0] + "/site-packages")
+from swarm.dropin.pickles.library_sites import list_sites
+from mpmath import *
+mp.dps = 30
+mp.trap_complex = True
+print(json.dumps([str(site.target) for site in list_sites(set(), bool)]))
+"""
+
+
+def test_all_settings_of_mpmath_are_found_except_the_precision_which_is_an_option(tmp_path):
+    write_files(tmp_path, {"site-packages/mpmath.py": "class Context: pass\nmp = Context()", "main.py": CONTEXT})
+    assert run(tmp_path, "main.py") == ["mpmath.mp.trap_complex"]
