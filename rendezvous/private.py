@@ -48,7 +48,7 @@ async def _run(program: Program) -> None:
     connections = asyncio.create_task(hub.run())
     stop = asyncio.Event()
     with contextlib.ExitStack() as reservation:  # it ends with the program, so that its next run gets the same root
-        serving = asyncio.create_task(root.serve(program.command, reservation, hub, ended=ended, stop=stop))
+        serving = asyncio.create_task(root.serve(program, reservation, hub, ended=ended, stop=stop))
         await ended.wait()
     signal.alarm(_STOP_TIMEOUT_S)
     connections.cancel()
@@ -74,12 +74,19 @@ class _Root:
         self._api: Final[asyncio.Future[HostsApi]] = asyncio.get_running_loop().create_future()
 
     async def serve(
-        self, command: str, reservation: contextlib.ExitStack, hub: Hub, *, ended: asyncio.Event, stop: asyncio.Event
+        self,
+        program: Program,
+        reservation: contextlib.ExitStack,
+        hub: Hub,
+        *,
+        ended: asyncio.Event,
+        stop: asyncio.Event,
     ) -> None:
         try:
             with contextlib.suppress(OSError):  # the root then lasts only as long as the hub's directory
-                self._data = reservation.enter_context(reserve_directory(command)) or self._data
-                self.result_key = derive_result_key(self._data, command)
+                directory = reserve_directory(program.command, program.script, is_resumed=program.is_resumed)
+                self._data = reservation.enter_context(directory) or self._data
+                self.result_key = derive_result_key(self._data, program.command)
             await self.is_needed.wait()
             if not ended.is_set():
                 await asyncio.to_thread(_import_root)

@@ -66,7 +66,13 @@ def open_hub(options: Options) -> Hub:
             command = [sys.executable, *sys.orig_argv[1:]]
             paths = {"read": options.read, "files": options.files, "script_directory": os.path.abspath(sys.path[0])}
             HUBS[key] = Hub.start(
-                options.places, command, installation, grants=options.grants, changed=list_changed(), **paths
+                options.places,
+                command,
+                installation,
+                grants=options.grants,
+                changed=list_changed(),
+                is_resumed=options.resumes,
+                **paths,
             )
             HUBS[key].variables = dict(os.environ)
     return HUBS[key]

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.hosts.places import Place
+from swarm.dropin.resuming.scripts import identify_script
 from swarm.errors import ConfigurationError
 
 __all__: list[str] = []
@@ -131,7 +132,7 @@ class Hub:
 
     @classmethod
     def start(
-        cls, places: Sequence[Place], command: Sequence[str], installation: Installation, **options: Sequence[str]
+        cls, places: Sequence[Place], command: Sequence[str], installation: Installation, **options: object
     ) -> Hub:
         """Start a hub that ends with this process. It has its own process group, which the terminal does not signal.
 
@@ -144,6 +145,7 @@ class Hub:
         directory, listener = listen_privately("swarm-hub", SOCKET_FILE)
         arguments = {"pid": os.getpid(), "group": os.getpgrp(), "directory": directory, "places": places, **options}
         arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
+        arguments["script"] = ascii(identify_script(os.getcwd(), command[1:]))[:_MAX_COMMAND_CHARS]
         try:
             listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
             source = listener_copy if listener.fileno() == LISTENER else listener.fileno()

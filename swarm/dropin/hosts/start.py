@@ -46,6 +46,7 @@ class Program(NamedTuple):
         grants: The values of ``--grant``. ``read`` and ``files`` have those of the two other options.
         ended: It is set when the program has ended.
         changed: The variables that the program had set before it started the hub.
+        script: Its working directory and script, without other arguments.
     """
 
     places: list[Place]
@@ -59,6 +60,8 @@ class Program(NamedTuple):
     files: list[str]
     ended: Future[None]
     changed: Sequence[str] = ()
+    script: str = ""
+    is_resumed: bool = False
 
 
 def run_hub() -> None:

@@ -80,6 +80,7 @@ def launch_program(
             if places:
                 access = {"grants": options["grant"], "read": options["read"], "files": options["files"]}
                 access["script_directory"] = _find_script_directory(program.arguments)
+                access["is_resumed"] = options["resume"]
                 launch["hub"] = Hub.start(places, command, launch["installation"], **access).directory
             is_dormant = any((not has_root, with_local, places))  # a private root takes longer than the broker
             launch["address"] = _start_broker(is_local=is_local, budget_wei=budget_wei, is_dormant=is_dormant)

@@ -21,6 +21,7 @@ from swarm.dropin.resuming.records import (
     append_record,
     read_records,
 )
+from swarm.dropin.resuming.scripts import identify_script
 from swarm.pool.log import POOL_LOG
 from swarm.process import private_directories, retention
 from swarm.process.locks import lock_for_process
@@ -192,10 +193,7 @@ def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
 
 
 def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
-    script = next((argument for argument in arguments if not argument.startswith("-")), "")
-    folder = retention.open_state_directory(retention.JOURNALS) / _name(
-        [directory, os.path.normpath(os.path.join(directory, script))]
-    )
+    folder = retention.open_state_directory(retention.JOURNALS) / _name(identify_script(directory, arguments))
     folder.mkdir(exist_ok=True)
     os.utime(folder)  # another run may be deleting old folders
     return folder

@@ -55,3 +55,23 @@ def test_an_unneeded_root_makes_way_for_a_run_without_hosts(journal, is_finished
     journal.mark(is_finished=is_finished)
     assert Journal("/project", ["other.py"], is_resumed=False).is_recording == is_finished
     assert directory.exists() != is_finished
+
+
+@pytest.mark.parametrize(("command", "is_resumed"), [("other.py", False), ("other.py", True), ("main.py 2", False)])
+@pytest.mark.parametrize("resuming", ["main.py", "main.py 3"])
+def test_another_program_leaves_the_root_of_an_unfinished_run_free(journal, command, is_resumed, resuming):
+    with reserve_directory("first.py"):
+        directory = fill_root(journal, 1000)
+        journal.mark(is_finished=False)
+        with reserve_directory(command, command.split()[0], is_resumed=is_resumed) as other:
+            assert other not in (None, directory)
+    with reserve_directory(resuming, "main.py", is_resumed=True) as resumed:
+        assert resumed == directory
+
+
+def test_a_root_that_has_no_record_of_its_script_is_resumed_with_other_arguments(journal):
+    directory = fill_root(journal, 1000)
+    journal.mark(is_finished=False)
+    next(directory.parent.glob("script-*")).unlink()
+    with reserve_directory("main.py 2", "main.py", is_resumed=True) as resumed:
+        assert resumed == directory

@@ -1,0 +1,14 @@
+"""The identity of a script, which its runs share whatever their arguments are. Keep the imports here fast."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+__all__: list[str] = []
+
+
+def identify_script(directory: str, arguments: Sequence[str]) -> list[str]:
+    """Return the working directory and the script's path, given the arguments of ``python``."""
+    script = next((argument for argument in arguments if not argument.startswith("-")), "")
+    return [directory, os.path.normpath(os.path.join(directory, script))]
