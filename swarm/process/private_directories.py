@@ -26,37 +26,23 @@ _MIN_FREE_BYTES: Final = 100_000_000
 
 
 @contextlib.contextmanager
-def reserve_directory(command: str, script: str = "", *, is_resumed: bool = False) -> Iterator[Path | None]:
+def reserve_directory(command: str) -> Iterator[Path | None]:
     """Yield a directory that no running program has, or None if there is no room to keep one.
 
-    A command gets its last directory, which has its results. With new arguments, it gets that of its script. Another
-    command's unfinished run may be resumed at any time, so its directory is taken only to reuse results from there.
+    A command gets its last directory, which has its results.
     """
     parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
-    hint = parent / f"command-{_name(command)}"
-    script_hint = parent / f"script-{_name(script or command)}"
-    known = [name for name in map(_read_hint, (hint, script_hint)) if name]
-
-    def may_take(name: str) -> bool:
-        directory = parent / name
-        if not _list_unfinished(directory) or _find_last_hint(directory, "command") == hint:
-            return True
-        return is_resumed and (name in known or not _find_last_hint(directory, "script"))  # 0.5.0 noted no scripts
-
-    preferred = list(filter(may_take, known))
+    hint = parent / f"command-{hashlib.sha256(os.fsencode(command)).hexdigest()[:16]}"
+    preferred = [hint.read_text()] if retention.measure_tree(hint) else []
     is_needed = any(_list_unfinished(parent / name) for name in preferred)
     if not is_needed and (retention.is_at_limit() or shutil.disk_usage(parent).free < _MIN_FREE_BYTES):
         yield None
         return
     prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
-    others = filter(may_take, (f"{prefix}-{number}" for number in itertools.count(1)))
-    for name in itertools.chain(preferred, others):
+    for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
         with try_lock_path(parent / f"{name}.lock", "w") as is_locked:
             if is_locked:
                 hint.write_text(name)
-                earlier = _read_hint(script_hint)
-                if earlier in ("", name) or not _list_unfinished(parent / earlier):
-                    script_hint.write_text(name)
                 directory = parent / name
                 directory.with_suffix(_RUNS).write_text("".join(f"{run}\n" for run in _list_unfinished(directory)))
                 yield directory
@@ -89,25 +75,8 @@ def delete_unneeded() -> None:
                 if is_locked:
                     shutil.rmtree(path.with_suffix(""), ignore_errors=True)
                     path.with_suffix(_SECRET).unlink(missing_ok=True)
-        for hint in filter(retention.has_expired, [*parent.glob("command-*"), *parent.glob("script-*")]):
+        for hint in filter(retention.has_expired, parent.glob("command-*")):
             hint.unlink()
-
-
-def _name(text: str) -> str:
-    return hashlib.sha256(os.fsencode(text)).hexdigest()[:16]
-
-
-def _read_hint(path: Path) -> str:
-    try:
-        return path.read_text()
-    except FileNotFoundError:
-        return ""
-
-
-def _find_last_hint(directory: Path, kind: str) -> Path | None:
-    """Return the hint of the command or script that has last reserved a directory."""
-    hints = retention.sort_latest_first(directory.parent.glob(f"{kind}-*"))
-    return next((hint for hint in hints if _read_hint(hint) == directory.name), None)
 
 
 def _is_needed(lock: Path) -> bool:

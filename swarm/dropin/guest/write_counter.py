@@ -76,6 +76,7 @@ class WriteCounter:
         subprocess.Popen._communicate = self._count_collected(subprocess.Popen._communicate)  # type: ignore[attr-defined]
         watch_method(subprocess.Popen, "_close_pipe_fds", self._add_command)  # it is called once a command has started
         watch_method(subprocess.Popen, "_handle_exitstatus", self.note_command_end)
+        watch_method(subprocess.Popen, "communicate", self._watch_unbuffered)
         SemLock.__init__ = self._measure(SemLock.__init__)  # type: ignore[method-assign]
         watch_method(Connection, "_send", lambda _connection, data: self._add(0, len(data)))
         watch_method(socket.socket, "__init__", self._watch_tls)  # importing ssl now would be slow
@@ -175,8 +176,15 @@ class WriteCounter:
 
     def _add_command(self, command: subprocess.Popen[Any], *_descriptors: int) -> None:
         self._commands[command.pid] = command
-        for stream in filter(None, (command.stdout, command.stderr)):
-            self._watch_output(stream, command.pid)
+        for stream in _list_outputs(command):
+            if hasattr(stream, "raw"):
+                self._watch_output(stream.raw, command.pid)
+
+    def _watch_unbuffered(self, command: subprocess.Popen[Any], *_args: object, **_options: object) -> None:
+        """Watch unbuffered pipes only once ``communicate`` reads them. A call may read one byte at a time."""
+        for stream in _list_outputs(command):
+            if not (hasattr(stream, "raw") or stream.closed):
+                self._watch_output(stream, command.pid)
 
     def _search_descendants(self) -> set[Status]:
         return set() if self._descendants is None else self._descendants.search()
@@ -198,24 +206,25 @@ class WriteCounter:
 
         return count
 
-    def _watch_output(self, stream: Any, pid: int) -> None:
+    def _watch_output(self, raw: Any, pid: int) -> None:
         """Count what is read from a command's pipe."""
-        buffer = getattr(stream, "buffer", stream)
-        raw = getattr(buffer, "raw", None)
-        if raw is None or self._budget.is_spent:  # an unbuffered stream may be read one byte at a time
+        if self._budget.is_spent:
             return
         descriptor = raw.fileno()
         base = type(raw)
-        get_raw = weakref.ref(raw)  # a cycle would delay its closing
+        reference = weakref.ref(raw)  # a cycle would delay its closing
+
+        def get_raw() -> Any:
+            return reference() or base(descriptor, closefd=False)  # the garbage collector clears it before finalisers
 
         def count(size_bytes: int, *, is_last: bool) -> None:
             self._known_bytes += size_bytes
             if is_last:
                 self._ending.add(pid)
 
-        def readall() -> bytes:
-            data: bytes = base.readall(get_raw())
-            count(len(data or b""), is_last=os.get_blocking(descriptor))
+        def read(size: int | None = -1, /) -> bytes:
+            data: bytes = base.read(get_raw(), size)
+            count(len(data or b""), is_last=size == -1 and os.get_blocking(descriptor))
             return data
 
         def readinto(buffer: memoryview) -> int | None:
@@ -223,7 +232,8 @@ class WriteCounter:
             count(size_bytes or 0, is_last=size_bytes == 0)
             return size_bytes
 
-        raw.readall = readall
+        raw.read = read
+        raw.readall = read
         raw.readinto = readinto
 
     def _derive(self, base: Any) -> Any:
@@ -274,6 +284,11 @@ class WriteCounter:
                 raise
 
         return measured
+
+
+def _list_outputs(command: subprocess.Popen[Any]) -> list[Any]:
+    """Return the binary streams of a command's output pipes."""
+    return [getattr(stream, "buffer", stream) for stream in (command.stdout, command.stderr) if stream is not None]
 
 
 def _measure_collected(command: subprocess.Popen[Any]) -> int:

@@ -170,7 +170,7 @@ KNOWN_WRITES = [
     "numpy.memmap('mapped', mode='w+', shape=2_000_000)[:] = 1",
     "subprocess.check_output(['cat'], input='\u00e9', encoding='utf-8')",
     "subprocess.run(['printf', r'a\\r\\n\\377'], capture_output=True, errors='replace')",
-    "subprocess.check_output(['cat', 'main.py'])",
+    "subprocess.check_output(['cat', 'main.py'], bufsize=0); subprocess.check_output(['cat', 'main.py'])",
     "list(subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE, text=True).stdout)",
     "cat = subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE); cat.stdout.readline(); cat.communicate()",
     "subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE).communicate(timeout=60)",
@@ -220,6 +220,23 @@ def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_fa
     ]
     tasks = load([Started(0, {}), *record(*calls)])
     assert [number for number in range(len(calls)) if tasks.is_complete(("job", number))] == [1, 2, 6]
+
+
+FINALISED = """
+import gc
+lines = []
+class Reader:
+    def __init__(self):
+        self.cycle = self
+        self.command = subprocess.Popen(["printf", "a\\nb"], stdout=subprocess.PIPE)
+    def __del__(self):
+        lines.extend([self.command.stdout.readline(), self.command.stdout.read()])
+"""
+
+
+def test_a_finaliser_can_read_a_commands_pipe(record, tmp_path):
+    record("gc.collect(); Reader(); gc.collect(); pathlib.Path('data').write_bytes(b''.join(lines))", before=FINALISED)
+    assert (tmp_path / "data").read_text() == "a\nb"
 
 
 JOBS = """
