@@ -272,19 +272,22 @@ def test_settings_of_a_large_project_are_recorded_later(user):
 PARSER = """
 import multiprocessing, os
 from lxml import etree
-etree.set_default_parser(etree.XMLParser(remove_comments={}))
+def configure():
+    etree.set_default_parser(etree.XMLParser(remove_comments={}))
 def count():
     return len(etree.fromstring("<a><!-- --><b/></a>")), os.urandom(8).hex()
-with multiprocessing.get_context("fork").Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2, {}) as pool:
     print(*pool.apply(count))
 """
 
 
-def test_a_setting_without_a_pickle_is_compared_by_the_programs_source(user):
-    first = user.run(PARSER.format(True))
-    assert first.stdout.startswith("1 ")
-    assert user.run(PARSER.format(True), "--resume").stdout == first.stdout
-    assert user.run(PARSER.format(False), "--resume").stdout.startswith("2 ")
+def test_a_setting_without_a_pickle_prevents_reuse_unless_the_initializer_sets_it(user):
+    assert user.run(PARSER.format(True, "configure()")).stdout.startswith("1 ")
+    edited = user.run(PARSER.format(False, "configure()"), "--resume")
+    assert edited.stdout.startswith("2 ")
+    assert "whether the setting lxml.etree.set_default_parser() has changed" in " ".join(edited.stderr.split())
+    first = user.run(PARSER.format(True, "configure"))
+    assert user.run(PARSER.format(True, "configure"), "--resume").stdout == first.stdout
 
 
 FRAGILE = """

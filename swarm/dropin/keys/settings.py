@@ -60,8 +60,8 @@ def record_settings(program: Globals, state: State, runs: Runs, *, has_libraries
     }
 
     def record(digest: bytes = b"") -> Settings:
-        described, is_exact = _describe_libraries(program, sources, packages) if has_libraries else ([], True)
-        complete = values if is_exact else values | {"the program's source": digest_value(sorted(sources.items()))}
+        described, stand_ins = _describe_libraries(program, state, sources, packages) if has_libraries else ([], {})
+        complete = values | stand_ins
         digest = digest or digest_value((complete, described))[:DIGEST_BYTES]
         settings = Settings(digest, complete, pickle.dumps(described))
         if runs.settings.setdefault(digest, settings) is settings:
@@ -96,19 +96,20 @@ def _defer(step: Callable[[], object], delay_s: float) -> None:
 
 
 def _describe_libraries(
-    program: Globals, sources: Mapping[str, bytes], packages: frozenset[str]
-) -> tuple[list[tuple[tuple[object, ...], Description]], bool]:
-    """Describe the variables that the program may have set, and return whether that would show every change."""
+    program: Globals, state: State, sources: Mapping[str, bytes], packages: frozenset[str]
+) -> tuple[list[tuple[tuple[object, ...], Description]], dict[str, bytes]]:
+    """Describe the variables that the program may have set. Also return what is compared where that fails."""
     try:
         sites = _list_sites(frozenset(sources.items()), packages, len(sys.modules))
         named = list(dict.fromkeys(variable for site in sites for variable in site.variables))
         variables = named + program.list_changed_variables(sys.stdlib_module_names - packages)
         found = _describe(program, variables, sources)
+        replaced = [one for site in sites for one in site.list_replaced(state.names) if one.address in found]
+        opaque = [one for one in replaced if is_opaque(found[one.address]) and _select_used({one.module}, state)]
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
-        return [], False
-    replaced = {one.address for site in sites for one in site.list_replaced()}
-    is_exact = not any(is_opaque(found[address]) for address in replaced & found.keys())
-    return [(tuple(one), found[one.address]) for one in variables if one.address in found], is_exact
+        return [], {"the program's source": digest_value(sorted(sources.items()))}
+    stand_ins = {f"no comparison can show whether the setting {one}": digest_value(STARTED_NS) for one in opaque}
+    return [(tuple(one), found[one.address]) for one in variables if one.address in found], stand_ins
 
 
 @functools.lru_cache(maxsize=8)  # a program may create many pools

@@ -11,7 +11,7 @@ import abc
 import functools
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
@@ -86,8 +86,10 @@ class Site(NamedTuple):
     is_registration: bool = False
     sources: frozenset[str] = frozenset()
 
-    def list_replaced(self) -> list[Variable]:
-        """Return the variables that get their whole value from the program."""
+    def list_replaced(self, called: Container[str]) -> list[Variable]:
+        """Return the variables that get their whole value from it, unless calls with some names repeat that."""
+        if self.use.function and self.target.path[-1] in called:
+            return []
         return [one for one in self.variables if one.setter or self.use.action is Action.ASSIGN]
 
     def passes_own_code(self) -> bool:

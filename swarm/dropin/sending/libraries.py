@@ -105,9 +105,7 @@ class Libraries:
 
     def _report_opaque(self, site: Site, state: State) -> None:
         """Report the variables that seem unchanged only because nothing can be read from their values."""
-        if site.use.function and site.target.path[-1] in state.names:  # calls repeat it
-            return
-        unchanged = {one.address: one for one in site.list_replaced() if str(one) not in self._changed}
+        unchanged = {one.address: one for one in site.list_replaced(state.names) if str(one) not in self._changed}
         if unchanged:
             found = self._program.run_as_inherited(functools.partial(describe_variables, list(unchanged)))
             for address, description in found.items():
