@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import hmac
 import itertools
 import os
@@ -26,20 +25,30 @@ _MIN_FREE_BYTES: Final = 100_000_000
 
 
 @contextlib.contextmanager
-def reserve_directory(command: str) -> Iterator[Path | None]:
+def reserve_directory(command: str, script: str = "", *, is_resumed: bool = False) -> Iterator[Path | None]:
     """Yield a directory that no running program has, or None if there is no room to keep one.
 
-    A command gets its last directory, which has its results.
+    A command gets its last directory, which has its results. Another command's unfinished run may be resumed at any
+    time, so its directory is taken only to reuse results from there. ``script`` is the result of ``identify_script``.
     """
     parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
-    hint = parent / f"command-{hashlib.sha256(os.fsencode(command)).hexdigest()[:16]}"
-    preferred = [hint.read_text()] if retention.measure_tree(hint) else []
+    hint = parent / f"command-{retention.name_entry(command)}"
+
+    def is_free(name: str) -> bool:
+        return not _list_unfinished(parent / name) or _find_last_hint(parent / name) == hint
+
+    preferred = _read_hint(hint)
+    if is_resumed:
+        preferred += _iter_resumable(parent, script)
+    else:
+        preferred = list(filter(is_free, preferred))
     is_needed = any(_list_unfinished(parent / name) for name in preferred)
     if not is_needed and (retention.is_at_limit() or shutil.disk_usage(parent).free < _MIN_FREE_BYTES):
         yield None
         return
     prefix = f"root-{socket.gethostname().partition('.')[0]}"  # login nodes may share a home, but not its locks
-    for name in itertools.chain(preferred, (f"{prefix}-{number}" for number in itertools.count(1))):
+    others = filter(is_free, (f"{prefix}-{number}" for number in itertools.count(1)))
+    for name in itertools.chain(preferred, others):
         with try_lock_path(parent / f"{name}.lock", "w") as is_locked:
             if is_locked:
                 hint.write_text(name)
@@ -79,6 +88,27 @@ def delete_unneeded() -> None:
             hint.unlink()
 
 
+def _read_hint(hint: Path) -> list[str]:
+    return [hint.read_text()] if retention.measure_tree(hint) else []
+
+
+def _find_last_hint(directory: Path) -> Path | None:
+    """Return the hint of the command that has last reserved a directory."""
+    hints = retention.sort_latest_first(directory.parent.glob("command-*"))
+    return next((hint for hint in hints if directory.name in _read_hint(hint)), None)
+
+
+def _iter_resumable(parent: Path, script: str) -> Iterator[str]:
+    """Yield the directories of a script's unfinished runs, the latest first."""
+    folder = retention.open_state_directory(retention.JOURNALS) / retention.name_entry(script)
+    runs = {
+        lock.stem: set(map(retention.identify_run, _list_unfinished(lock.with_suffix(""))))
+        for lock in sorted(parent.glob("root-*.lock"))
+    }
+    for journal in retention.sort_latest_first(folder.glob("*")):
+        yield from (name for name in runs if retention.identify_run(journal.stem) in runs[name])
+
+
 def _is_needed(lock: Path) -> bool:
     if _list_unfinished(lock.with_suffix("")):
         return True
@@ -92,5 +122,6 @@ def _list_unfinished(directory: Path) -> set[str]:
     marks = retention.open_state_directory(retention.JOURNALS).glob(f"*/*{retention.UNFINISHED}")
     runs = {mark.stem for mark in marks}
     with contextlib.suppress(FileNotFoundError):  # 0.5.0 kept no list, so any run may need its directories
-        runs &= set(directory.with_suffix(_RUNS).read_text().split())
+        listed = set(map(retention.identify_run, directory.with_suffix(_RUNS).read_text().split()))
+        runs = {run for run in runs if retention.identify_run(run) in listed}
     return runs

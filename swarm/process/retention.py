@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import hashlib
 import os
 import posix  # a recorder wraps the functions of os
 import shutil
@@ -50,6 +51,16 @@ def open_state_directory(section: str) -> Path:
     directory = _locate_state() / section
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     return directory
+
+
+def name_entry(text: str) -> str:
+    """Return the name under which the state directory has a command or a script."""
+    return hashlib.sha256(os.fsencode(text)).hexdigest()[:16]
+
+
+def identify_run(journal: str) -> str:
+    """Return the part of a journal's stem that stays the same if it is resumed with other arguments."""
+    return journal.rpartition("-")[2]
 
 
 def has_expired(path: Path, kept_s: float = KEPT_S) -> bool:

@@ -145,7 +145,7 @@ class Hub:
         directory, listener = listen_privately("swarm-hub", SOCKET_FILE)
         arguments = {"pid": os.getpid(), "group": os.getpgrp(), "directory": directory, "places": places, **options}
         arguments.update(python=command[0], command=ascii([os.getcwd(), *command[1:]])[:_MAX_COMMAND_CHARS])
-        arguments["script"] = ascii(identify_script(os.getcwd(), command[1:]))[:_MAX_COMMAND_CHARS]
+        arguments["script"] = identify_script(os.getcwd(), command[1:])[:_MAX_COMMAND_CHARS]
         try:
             listener_copy = os.dup(listener.fileno())  # one of the two differs from LISTENER
             source = listener_copy if listener.fileno() == LISTENER else listener.fileno()

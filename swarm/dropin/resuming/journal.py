@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import sys
 import time
@@ -139,6 +138,7 @@ class Journal:
         if is_resumed and (previous := _choose_previous(ended, command)):
             if not same:
                 POOL_LOG.warning("Resuming an unfinished run of this script that had other arguments.")
+                path = path.with_stem(f"{command}-{retention.identify_run(previous.stem)}")
                 previous.with_suffix(UNFINISHED).rename(path.with_suffix(UNFINISHED))
                 previous = previous.rename(path)
             path = previous
@@ -193,7 +193,8 @@ def read_hash_seed(directory: str, arguments: Sequence[str]) -> int | None:
 
 
 def _open_folder(directory: str, arguments: Sequence[str]) -> Path:
-    folder = retention.open_state_directory(retention.JOURNALS) / _name(identify_script(directory, arguments))
+    name = retention.name_entry(identify_script(directory, arguments))
+    folder = retention.open_state_directory(retention.JOURNALS) / name
     folder.mkdir(exist_ok=True)
     os.utime(folder)  # another run may be deleting old folders
     return folder
@@ -247,8 +248,5 @@ def _delete(path: Path) -> None:
 
 
 def _name_command(directory: str, arguments: Sequence[str]) -> str:
-    return _name(word.removeprefix("./").removeprefix(f"{directory}/") for word in arguments)
-
-
-def _name(words: Iterable[str]) -> str:
-    return hashlib.sha256(os.fsencode("\0".join(words))).hexdigest()[:16]
+    words = (word.removeprefix("./").removeprefix(f"{directory}/") for word in arguments)
+    return retention.name_entry("\0".join(words))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 __all__: list[str] = []
 
 
-def identify_script(directory: str, arguments: Sequence[str]) -> list[str]:
+def identify_script(directory: str, arguments: Sequence[str]) -> str:
     """Return the working directory and the script's path, given the arguments of ``python``."""
     script = next((argument for argument in arguments if not argument.startswith("-")), "")
-    return [directory, os.path.normpath(os.path.join(directory, script))]
+    return f"{directory}\0{os.path.normpath(os.path.join(directory, script))}"

@@ -5,6 +5,8 @@ import os
 import pytest
 
 from swarm.dropin.resuming.journal import Journal
+from swarm.dropin.resuming.records import Started
+from swarm.dropin.resuming.scripts import identify_script
 from swarm.process.private_directories import delete_unneeded, note_journal, reserve_directory
 
 
@@ -57,21 +59,32 @@ def test_an_unneeded_root_makes_way_for_a_run_without_hosts(journal, is_finished
     assert directory.exists() != is_finished
 
 
+def reserve(*arguments, is_resumed=False):
+    return reserve_directory(" ".join(arguments), identify_script("/project", arguments), is_resumed=is_resumed)
+
+
 @pytest.mark.parametrize(("command", "is_resumed"), [("other.py", False), ("other.py", True), ("main.py 2", False)])
-@pytest.mark.parametrize("resuming", ["main.py", "main.py 3"])
-def test_another_program_leaves_the_root_of_an_unfinished_run_free(journal, command, is_resumed, resuming):
-    with reserve_directory("first.py"):
-        directory = fill_root(journal, 1000)
-        journal.mark(is_finished=False)
-        with reserve_directory(command, command.split()[0], is_resumed=is_resumed) as other:
-            assert other not in (None, directory)
-    with reserve_directory(resuming, "main.py", is_resumed=True) as resumed:
-        assert resumed == directory
-
-
-def test_a_root_that_has_no_record_of_its_script_is_resumed_with_other_arguments(journal):
+def test_another_program_leaves_the_root_of_an_unfinished_run_free(journal, command, is_resumed):
     directory = fill_root(journal, 1000)
     journal.mark(is_finished=False)
-    next(directory.parent.glob("script-*")).unlink()
-    with reserve_directory("main.py 2", "main.py", is_resumed=True) as resumed:
+    with reserve(*command.split(), is_resumed=is_resumed) as other, reserve("main.py") as same:
+        assert other not in (None, directory)
+        assert same == directory
+
+
+@pytest.mark.parametrize("is_renamed", [False, True])
+def test_a_run_with_new_arguments_gets_the_root_of_the_journal_that_it_resumes(journal, is_renamed):
+    fill_root(journal, 1000)
+    journal.mark(is_finished=False)
+    latest = Journal("/project", ["main.py", "2"], is_resumed=False)
+    with reserve("main.py", "2") as directory:
+        directory.mkdir()
+        note_journal(directory, latest.path)
+    latest.add(Started(0, {}))
+    latest.mark(is_finished=False)
+    for path in journal.path.parent.glob(f"{journal.path.stem}.*"):
+        os.utime(path, (path.stat().st_mtime - 60,) * 2)
+    if is_renamed:  # the program and its hub start side by side
+        assert Journal("/project", ["main.py", "3"], is_resumed=True).records
+    with reserve("main.py", "3", is_resumed=True) as resumed:
         assert resumed == directory
