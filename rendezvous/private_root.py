@@ -29,7 +29,7 @@ from rendezvous.ledger.models.ops import Cancel
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.private_files import FileRoutes
 from rendezvous.settings import RootSettings
-from rendezvous.store.transient import open_transient
+from rendezvous.store.private_blocks import open_private_blocks
 from rendezvous.wiring import OPERATOR, is_worker, new_trusted_invite
 from swarm.dropin.hosts.agent import ROOT_URL
 from swarm.dropin.hosts.downloads import DownloadUnavailable
@@ -158,11 +158,11 @@ async def serve_hub(
         try:
             await web.UnixSite(runner, socket).start()
             await web.UnixSite(runner, added.socket).start()
-            with open_transient(resources.directory.blocks) as transient:
-                resources.server.inputs.transient = transient
+            with open_private_blocks(data / "inputs") as blocks:
+                resources.server.inputs.private = blocks
                 yield
         finally:
-            resources.server.inputs.transient = None
+            resources.server.inputs.private = None
             await runner.cleanup()
 
     configure(level="error")

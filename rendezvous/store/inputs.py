@@ -7,9 +7,8 @@ the block, so all roots share it and an owner's repeated uploads are stored once
 Blocks are recorded in the ledger before they are stored. A garbage collection that misses the record then spares the
 block for being recent.
 
-The jobs of a private root end with its process, so it keeps inputs only to save their next upload. An input that
-arrives in one request costs less to send again, and goes to ``TransientBlocks``. Later roots consider it lost. Its
-leaves are verified only by the workers, because the program has just hashed them on this machine.
+A private root has its inputs in ``PrivateBlocks`` instead. Its jobs end with its process, so it keeps inputs only to
+save their next upload. One that arrives in a single request costs less to send again, and later roots consider it lost.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock, StoredBlock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
+from rendezvous.store.private_blocks import PrivateBlocks
 from rendezvous.store.recent_blocks import RecentBlocks
 from rendezvous.store.space import has_room
-from rendezvous.store.transient import TransientBlocks
 from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
 from swarm.content.frames import CompressedBlock, wrap
-from swarm.errors import MalformedInput
+from swarm.errors import MalformedInput, StoreFull
 from swarm.model import Cid, JobId, Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 
@@ -50,7 +49,7 @@ class InputStore:
         seed: The swarm's secret key.
 
     Attributes:
-        transient: A private root's place for the inputs that it does not keep.
+        private: A private root's place for its inputs.
     """
 
     def __init__(self, ledger: Ledger, store: RootStore, seed: bytes) -> None:
@@ -58,7 +57,7 @@ class InputStore:
         self._store = store
         self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
         self._recent = RecentBlocks()
-        self.transient: TransientBlocks | None = None
+        self.private: PrivateBlocks | None = None
 
     async def add(
         self, job: JobId, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
@@ -66,7 +65,7 @@ class InputStore:
         """Verify and store blocks of an input. Without its CID, each block is an input of its own.
 
         Raises:
-            ContentMismatch: A block does not match its CID. Transient leaves are not checked.
+            ContentMismatch: A block does not match its CID. A private root does not check leaves.
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
@@ -85,12 +84,14 @@ class InputStore:
     async def reuse(self, job: JobId, owner: str, input_cid: Cid, cids: Collection[Cid]) -> list[Cid] | Refusal:
         """Add the leaves that the owner has already uploaded to an input, and return the others."""
         leaves = [cid for cid in cids if is_raw(cid)]
-        lost = self._list_expired(owner, leaves)
+        lost: set[Cid] = set()
+        if self.private is not None:
+            missing = await asyncio.to_thread(self.private.list_missing, leaves)
+            lost = {self._name_private(owner, cid) for cid in missing}
         stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves, lost=lost))
         if refusal := await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored)):
             return refusal
-        transient = self.transient or ()
-        contents = [(block.stored, None) for block in stored.values() if block.stored not in transient]
+        contents = [(one.stored, None) for cid, one in stored.items() if not self._is_private(owner, cid, one.stored)]
         for start in range(0, len(contents), _CHECKED_BLOCKS):
             lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
         return [cid for cid in cids if cid not in stored or stored[cid].stored in lost]
@@ -119,8 +120,8 @@ class InputStore:
         """Return a decrypted block, or None if the store has lost it."""
         if (recent := self._recent.take(block.stored)) is not None:
             return recent
-        if self.transient is not None and block.stored in self.transient:
-            return await asyncio.to_thread(self.transient.read, block.stored)
+        if self.private is not None and self._is_private(block.owner, cid, block.stored):
+            return await asyncio.to_thread(self.private.read, cid)
         if (data := self._unseal(cid, block, await self._store.get_unverified(block.stored))) is not None:
             return data  # decryption has authenticated it
         return self._unseal(cid, block, await self._store.get(block.stored))
@@ -130,8 +131,8 @@ class InputStore:
         blocks = await self._ledger.read(lambda reader: reader.find_small_inputs(job, cids, max_bytes), brief=True)
         found = {cid: self._recent.take(block.stored) for cid, block in blocks.items()}
         for cid, block in blocks.items():
-            if found[cid] is None and self.transient is not None and block.stored in self.transient:
-                found[cid] = self.transient.read(block.stored)  # it is too small to be worth a thread
+            if found[cid] is None and self.private is not None and self._is_private(block.owner, cid, block.stored):
+                found[cid] = self.private.read(cid)  # it is too small to be worth a thread
         missing = {block.stored: cid for cid, block in blocks.items() if found[cid] is None}
         if missing and self._store.is_local:
             sealed = await self._store.get_many(missing)
@@ -153,11 +154,13 @@ class InputStore:
         children = _list_children(blocks)
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
-        if self.transient is not None and is_whole:
-            names = {cid: self._name_transient(owner, cid) for cid in cids}
-            with contextlib.suppress(OSError):  # the store can free space, and explains a full disk
-                self.transient.add({names[cid]: data for cid, data in blocks})
-                return names, [], children
+        if self.private is not None:
+            with contextlib.suppress(OSError, StoreFull):  # the store can free space, and explains a full disk
+                if is_whole:
+                    self.private.add_transient(blocks)
+                else:
+                    self.private.add_kept(blocks)
+                return {cid: self._name_private(owner, cid) for cid in cids}, [], children
         sealed = {cid: self._seal(owner, cid, data) for cid, data in blocks}
         return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
 
@@ -166,14 +169,11 @@ class InputStore:
         encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
 
-    def _list_expired(self, owner: str, cids: Collection[Cid]) -> set[Cid]:
-        """Return the transient names that earlier roots may have recorded. The store may have the same blocks."""
-        if self.transient is None:
-            return set()
-        names = (self._name_transient(owner, cid) for cid in cids)
-        return {name for name in names if name not in self.transient}
+    def _is_private(self, owner: str, cid: Cid, stored: Cid) -> bool:
+        """Return whether a block was added to ``private``. A private root of 0.5.0 has put its inputs in the store."""
+        return self.private is not None and stored == self._name_private(owner, cid)
 
-    def _name_transient(self, owner: str, cid: Cid) -> Cid:
+    def _name_private(self, owner: str, cid: Cid) -> Cid:
         """Return a name that no block in the store has."""
         return raw_cid(self._derive_key(owner, cid))
 

@@ -18,7 +18,7 @@ import trio
 
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
-from rendezvous.store.transient import open_transient
+from rendezvous.store.private_blocks import open_private_blocks
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.content.calls import PARTS_LABEL, ArgumentPart, Call, link_parts
@@ -320,6 +320,20 @@ async def test_worker_opens_an_input_only_for_the_job_that_uploaded_it(tmp_path:
             )
 
 
+async def list_missing(caller: Caller, leaf: str) -> list[str]:
+    path = f"/v1/jobs/{await open_job(caller)}/inputs/{REF.cid}/reuse"
+    return (await caller.post(path, {"cids": [leaf]})).data["cids"]
+
+
+async def download_leaf(api: ApiHarness, caller: Caller, number: int = 0):
+    """Upload ``DATA`` for a new task, and return the response to a worker's request for its first leaf."""
+    job = await open_job(caller)
+    task = await submit(caller, job, build_task(await upload(caller, job, DATA), number))
+    worker = await api.worker(f"worker-{number}")
+    await worker.poll(want=1)
+    return await worker.get(f"/v1/tasks/{task}/inputs/{REF.cid}/blocks/{LEAF}")
+
+
 async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(tmp_path: Path) -> None:
     async def check_readable(data: bytes, number: int) -> None:
         job = await open_job(carol)
@@ -333,19 +347,37 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
 
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")
-        with open_transient(tmp_path) as api.server.inputs.transient:
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
             await check_readable(DATA[:4_000_000], 0)
-            assert await api.server.store.get_many(list_stored(api)) == {}
-            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
-            damaged = b"".join(encode_car([(LEAF, b"other data")]))
-            assert (
-                await carol.post(f"/v1/jobs/{await open_job(carol)}/inputs/{REF.cid}", damaged)
-            ).code == "bad_request"
-        assert not (tmp_path / "transient.partial").exists()
-        with open_transient(tmp_path) as api.server.inputs.transient:
-            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == [LEAF]
+            assert await list_missing(carol, LEAF) == []
+        assert not (tmp_path / "inputs/transient.partial").exists()
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            assert await list_missing(carol, LEAF) == [LEAF]
             await check_readable(DATA, 1)  # the ledger still lists its first leaves
             await upload(carol, await open_job(carol), DATA[:1_500_000])
-        with open_transient(tmp_path) as api.server.inputs.transient:
-            assert await api.server.inputs.reuse(await open_job(carol), "carol", LEAF, [LEAF]) == []
-        assert len(await api.server.store.get_many(list_stored(api))) == len(DAG.blocks)
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            assert await list_missing(carol, LEAF) == []
+            await check_readable(DATA, 2)
+        assert await api.server.store.get_many([*list_stored(api), *DAG.blocks]) == {}  # hosts can read the store
+
+
+async def test_a_private_root_reuses_the_encrypted_inputs_of_an_earlier_release(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        await upload(carol, await open_job(carol), DATA)
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            assert await list_missing(carol, LEAF) == []
+            assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
+
+
+async def test_a_private_root_drops_a_damaged_input_of_an_earlier_run(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
+        (pack,) = (tmp_path / "inputs/packs").iterdir()
+        pack.write_bytes(pack.read_bytes().replace(DATA[:8], b"damaged!"))
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            assert (await download_leaf(api, carol, number=1)).code == "not_found"
+            assert await list_missing(carol, LEAF) == [LEAF]
+            assert (await download_leaf(api, carol, number=2)).body == DATA[:LEAF_BYTES]

@@ -1,0 +1,78 @@
+"""The blocks of a private root's inputs. They are apart from its store, so no host can read one by its CID.
+
+The program has just hashed them on this machine, and workers verify what they download. So they are neither hashed
+again nor encrypted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import IO, Final
+
+from swarm.content.frames import CompressedBlock, decompress, wrap
+from swarm.errors import MalformedInput
+from swarm.model import Cid
+from swarm.storage.blocks import BlockStore
+
+__all__: list[str] = []
+
+
+class PrivateBlocks:
+    """Transient blocks in one file, and kept ones in a store. Its methods block, and several threads may use them."""
+
+    def __init__(self, file: IO[bytes], store: BlockStore) -> None:
+        self._file: Final = file
+        self._store: Final = store
+        self._lock: Final = threading.Lock()
+        #: The size and the offset of each transient block.
+        self._ranges: Final[dict[Cid, tuple[int, int]]] = {}
+        self._size_bytes = 0
+        #: The kept blocks that this process has written. Older ones may have been damaged on the disk.
+        self._written: Final[set[Cid]] = set()
+
+    def add_transient(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
+        """Write blocks that last only as long as this process, or raise ``OSError``."""
+        with self._lock:
+            for cid, data in blocks:
+                if cid in self._ranges:
+                    continue
+                if os.pwrite(self._file.fileno(), data, self._size_bytes) < len(data):
+                    raise OSError("the disk is full")
+                self._ranges[cid] = len(data), self._size_bytes
+                self._size_bytes += len(data)
+
+    def add_kept(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
+        """Write blocks that later runs can reuse, or raise ``StoreFull``."""
+        existing = self._store.sizes([cid for cid, _ in blocks])
+        new = [CompressedBlock(cid, len(data), wrap(data)) for cid, data in blocks if cid not in existing]
+        self._store.put_compressed(new)
+        self._written.update(block.cid for block in new)
+
+    def list_missing(self, cids: Collection[Cid]) -> list[Cid]:
+        kept = self._store.sizes(cids)
+        return [cid for cid in cids if cid not in kept and cid not in self._ranges]
+
+    def read(self, cid: Cid) -> bytes | None:
+        """Return a block, or None if it is missing. One that proves to be damaged is deleted."""
+        if cid in self._ranges:
+            return os.pread(self._file.fileno(), *self._ranges[cid])
+        if cid in self._written and (block := self._store.get_unverified(cid)) is not None:
+            with contextlib.suppress(MalformedInput):
+                return decompress(block.frame)
+        return self._store.get(cid)
+
+
+@contextlib.contextmanager
+def open_private_blocks(directory: Path) -> Iterator[PrivateBlocks]:
+    """Use a directory that this process has locked. The file has a name, so that limits on the directory count it."""
+    directory.mkdir(mode=0o700, exist_ok=True)
+    path = directory / "transient.partial"  # a working copy does not save files with this suffix
+    try:
+        with contextlib.closing(BlockStore(directory, max_bytes=None)) as store, path.open("w+b", buffering=0) as file:
+            yield PrivateBlocks(file, store)
+    finally:
+        path.unlink(missing_ok=True)
