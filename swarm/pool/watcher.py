@@ -42,6 +42,8 @@ MAX_DELIVERY_CHECKS: Final = 30
 MAX_WAITING_CHECKS: Final = 10
 #: The number of checks without a new result, after which a pool says what its workers are preparing.
 MAX_PREPARING_CHECKS: Final = 3
+#: The number of checks in a row that are skipped while results arrive, if the pool does not report waits.
+MAX_SKIPPED_CHECKS: Final = 4
 #: Leaves room for a prefix on a terminal of 80 columns.
 _NOTICE_WIDTH: Final = 70
 #: A worker could report another error in each poll.
@@ -93,6 +95,8 @@ class Watcher:
         self._seen_progress = Watcher._progress_checks
         self._waiting_checks = 0
         self._has_named_holders = False
+        self._has_new_result = False
+        self._skipped_checks = 0
 
     def check(self, calls: Iterable[PendingCall]) -> bool:
         """Check the oldest call of each function, and return whether the stream of results has missed one.
@@ -102,11 +106,8 @@ class Watcher:
         Raises:
             SwarmError: The local swarm has stopped or is too small, or the root has lost a call.
         """
-        oldest: dict[str, tuple[TaskId, PendingCall]] = {}
-        for call in calls:
-            if call.task_id is not None and call.route.name not in oldest:
-                oldest[call.route.name] = (call.task_id, call)
-        if not oldest:
+        oldest = _find_oldest(calls)
+        if not oldest or self._skip_check():
             return False
         whys = {task: self._client.why(task) for task, _ in oldest.values()}
         job = self._client.job(self._job)  # read last, so that its stalls include any that a call has met
@@ -133,6 +134,13 @@ class Watcher:
         self._warnings = warnings
         self._undelivered = undelivered
         return MAX_DELIVERY_CHECKS in undelivered.values()
+
+    def _skip_check(self) -> bool:
+        """Return whether to skip a check. Its requests take CPU time from the program's own processes."""
+        is_skipped = self._has_new_result and not self._reports_waits and self._skipped_checks < MAX_SKIPPED_CHECKS
+        self._skipped_checks = self._skipped_checks + 1 if is_skipped else 0
+        self._has_new_result = False
+        return is_skipped
 
     def _check_preparations(self, preparations: Sequence[PreparationView], counts: Mapping[str, int]) -> None:
         """Name each unreachable index once, and what workers are preparing if no result has arrived for a while."""
@@ -164,6 +172,7 @@ class Watcher:
 
     def check_result(self, result: Result, route: Route) -> None:
         """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
+        self._has_new_result = True
         if differences := _read_differences(result):
             self._warn_of_differences(result, route, differences)
         if result.reason == UNCONFIRMED and result.detail not in self._doubts:
@@ -204,6 +213,15 @@ class Watcher:
             return f"Calls of {call.route.name}() are waiting: {why['message']}"
         unmet = call.task_id if RefusalCode.REQUIRES_UNMET in codes else None
         return call.route.describe_no_worker(call.definition, self._labels, unmet)
+
+
+def _find_oldest(calls: Iterable[PendingCall]) -> dict[str, tuple[TaskId, PendingCall]]:
+    """Return each function's first call that has a task."""
+    oldest: dict[str, tuple[TaskId, PendingCall]] = {}
+    for call in calls:
+        if call.task_id is not None and call.route.name not in oldest:
+            oldest[call.route.name] = (call.task_id, call)
+    return oldest
 
 
 def _count_finished(counts: Mapping[str, int]) -> int:

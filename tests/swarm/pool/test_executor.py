@@ -451,6 +451,22 @@ def test_holders_are_named_once_unless_the_program_makes_progress(client, caplog
     assert caplog.text.count("bob has held 8 cores for 3 min") == (progress is None)
 
 
+@pytest.mark.parametrize(
+    ("reports_waits", "has_results", "checks"), [(True, True, 1), (False, False, 1), (False, True, 5)]
+)
+def test_stall_is_reported_even_while_results_arrive(client, caplog, reports_waits, has_results, checks):
+    client.stalls = (Stall(code="store_full", message="the store is full", hint="delete jobs"),)
+    client.explanation = {"status": "active"}
+    checker = watcher.Watcher(client, "job", [], reports_waits=reports_waits)
+    call = pending_call()
+    for _ in range(checks):
+        assert not caplog.messages
+        if has_results:
+            checker.check_result(completed(0), call.route)
+        checker.check([call])
+    assert caplog.messages == ["the store is full; delete jobs"]
+
+
 def test_retry_is_reported_in_short_lines():
     message = "a call failed on worker lab-3: ImportError: libGL.so.1: cannot open shared object file"
     fault = Stall(code="call_retried", message=message, hint="f() will be retried on another worker")
