@@ -38,6 +38,7 @@ from swarm.dropin.hosts.uplink import Upload
 from swarm.model import JobId, Role
 from swarm.net.bind import Bind
 from swarm.process.logs import configure
+from swarm.process.private_directories import INPUTS
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import JoinLink, format_join_link
 
@@ -158,7 +159,7 @@ async def serve_hub(
         try:
             await web.UnixSite(runner, socket).start()
             await web.UnixSite(runner, added.socket).start()
-            with open_private_blocks(data / "inputs") as blocks:
+            with open_private_blocks(data / INPUTS) as blocks:
                 resources.server.inputs.private = blocks
                 yield
         finally:

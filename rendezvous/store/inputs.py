@@ -60,9 +60,17 @@ class InputStore:
         self.private: PrivateBlocks | None = None
 
     async def add(
-        self, job: JobId, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
+        self,
+        job: JobId,
+        owner: str,
+        input_cid: Cid | None,
+        blocks: Collection[tuple[Cid, bytes]],
+        *,
+        is_output: bool = False,
     ) -> Refusal | None:
         """Verify and store blocks of an input. Without its CID, each block is an input of its own.
+
+        With ``is_output``, they are a failed call's output, which nobody can upload again.
 
         Raises:
             ContentMismatch: A block does not match its CID. A private root does not check leaves.
@@ -71,7 +79,7 @@ class InputStore:
         """
         if refusal := await self.check_space(job, sum(len(data) for _, data in blocks)):
             return refusal
-        names, sealed, children = await asyncio.to_thread(self._prepare, owner, input_cid, blocks)
+        names, sealed, children = await asyncio.to_thread(self._prepare, owner, input_cid, blocks, is_output=is_output)
         stored = {cid: InputBlock(names[cid], len(data)) for cid, data in blocks}
         refusal = await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored, children=children))
         if refusal is None:
@@ -117,7 +125,7 @@ class InputStore:
         )
 
     async def read(self, cid: Cid, block: StoredBlock) -> bytes | None:
-        """Return a decrypted block, or None if the store has lost it."""
+        """Return a block as it was uploaded, or None if it has been lost."""
         if (recent := self._recent.take(block.stored)) is not None:
             return recent
         if self.private is not None and self._is_private(block.owner, cid, block.stored):
@@ -148,13 +156,13 @@ class InputStore:
             return None
 
     def _prepare(
-        self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]]
+        self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]], *, is_output: bool
     ) -> tuple[dict[Cid, Cid], list[CompressedBlock], frozenset[Cid]]:
         """Return each block's stored name, the encrypted blocks for the store, and the CIDs that the blocks link to."""
         children = _list_children(blocks)
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
-        if self.private is not None:
+        if self.private is not None and not is_output:
             with contextlib.suppress(OSError, StoreFull):  # the store can free space, and explains a full disk
                 if is_whole:
                     self.private.add_transient(blocks)
@@ -170,7 +178,7 @@ class InputStore:
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
 
     def _is_private(self, owner: str, cid: Cid, stored: Cid) -> bool:
-        """Return whether a block was added to ``private``. A private root of 0.5.0 has put its inputs in the store."""
+        """Return whether a block was added to ``private``. A private root of 0.5.0 used the store instead."""
         return self.private is not None and stored == self._name_private(owner, cid)
 
     def _name_private(self, owner: str, cid: Cid) -> Cid:

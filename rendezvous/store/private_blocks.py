@@ -1,21 +1,23 @@
-"""The blocks of a private root's inputs. They are apart from its store, so no host can read one by its CID.
+"""The blocks of a private root's inputs. They are not in its store, so no host can read one by its CID.
 
 The program has just hashed them on this machine, and workers verify what they download. So they are neither hashed
-again nor encrypted.
+again nor encrypted. It can also send them again, so the directory is only a cache.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import threading
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import IO, Final
 
 from swarm.content.frames import CompressedBlock, decompress, wrap
-from swarm.errors import MalformedInput
+from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
+from swarm.process.retention import KEPT_S
 from swarm.storage.blocks import BlockStore
 
 __all__: list[str] = []
@@ -31,8 +33,8 @@ class PrivateBlocks:
         #: The size and the offset of each transient block.
         self._ranges: Final[dict[Cid, tuple[int, int]]] = {}
         self._size_bytes = 0
-        #: The kept blocks that this process has written. Older ones may have been damaged on the disk.
-        self._written: Final[set[Cid]] = set()
+        #: The kept blocks that this process has written, until their first read. Later reads verify them.
+        self._unread: Final[set[Cid]] = set()
 
     def add_transient(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         """Write blocks that last only as long as this process, or raise ``OSError``."""
@@ -47,20 +49,22 @@ class PrivateBlocks:
 
     def add_kept(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         """Write blocks that later runs can reuse, or raise ``StoreFull``."""
-        existing = self._store.sizes([cid for cid, _ in blocks])
+        existing = self._store.sizes([cid for cid, _ in blocks], stamp=True)
         new = [CompressedBlock(cid, len(data), wrap(data)) for cid, data in blocks if cid not in existing]
         self._store.put_compressed(new)
-        self._written.update(block.cid for block in new)
+        self._unread.update(block.cid for block in new)
 
     def list_missing(self, cids: Collection[Cid]) -> list[Cid]:
-        kept = self._store.sizes(cids)
+        """Return the blocks that must be uploaded. The others count as used."""
+        kept = self._store.sizes(cids, stamp=True)
         return [cid for cid in cids if cid not in kept and cid not in self._ranges]
 
     def read(self, cid: Cid) -> bytes | None:
         """Return a block, or None if it is missing. One that proves to be damaged is deleted."""
         if cid in self._ranges:
             return os.pread(self._file.fileno(), *self._ranges[cid])
-        if cid in self._written and (block := self._store.get_unverified(cid)) is not None:
+        if cid in self._unread and (block := self._store.get_unverified(cid)) is not None:
+            self._unread.discard(cid)
             with contextlib.suppress(MalformedInput):
                 return decompress(block.frame)
         return self._store.get(cid)
@@ -69,10 +73,22 @@ class PrivateBlocks:
 @contextlib.contextmanager
 def open_private_blocks(directory: Path) -> Iterator[PrivateBlocks]:
     """Use a directory that this process has locked. The file has a name, so that limits on the directory count it."""
+    with contextlib.closing(_open_store(directory)) as store:
+        path = directory / "transient.partial"  # a working copy does not save files with this suffix
+        try:
+            with path.open("w+b", buffering=0) as file:
+                yield PrivateBlocks(file, store)
+        finally:
+            path.unlink(missing_ok=True)
+        if store.sweep((), used_before=store.clock() - KEPT_S)[0]:
+            store.compact()
+
+
+def _open_store(directory: Path) -> BlockStore:
     directory.mkdir(mode=0o700, exist_ok=True)
-    path = directory / "transient.partial"  # a working copy does not save files with this suffix
     try:
-        with contextlib.closing(BlockStore(directory, max_bytes=None)) as store, path.open("w+b", buffering=0) as file:
-            yield PrivateBlocks(file, store)
-    finally:
-        path.unlink(missing_ok=True)
+        return BlockStore(directory, max_bytes=None)
+    except ConfigurationError:  # it is damaged, and programs can upload its blocks again
+        shutil.rmtree(directory)
+        directory.mkdir(mode=0o700)
+        return BlockStore(directory, max_bytes=None)

@@ -17,6 +17,8 @@ from swarm.process.locks import try_lock_path
 
 __all__: list[str] = []
 
+#: The subdirectory with a root's inputs. Its programs can send those again.
+INPUTS: Final = "inputs"
 _RUNS: Final = ".runs"
 _SECRET: Final = ".secret"  # noqa: S105 -- it is a suffix
 _SECRET_BYTES: Final = 32
@@ -74,15 +76,21 @@ def note_journal(directory: Path, journal: Path) -> None:
 
 
 def delete_unneeded() -> None:
-    """Delete the directories that have expired, and the oldest without an unfinished run while room is short."""
+    """Delete the directories that have expired, and the oldest while room is short.
+
+    One with an unfinished run loses only its inputs.
+    """
     with contextlib.suppress(OSError):
         parent = retention.open_state_directory(retention.PRIVATE_ROOTS)
         for path in reversed(retention.sort_latest_first(parent.glob("root-*.lock"))):
-            if _is_needed(path):
+            if not retention.has_expired(path) and retention.count_excess_bytes() <= 0:
                 continue
+            directory = path.with_suffix("")
             with try_lock_path(path, "a") as is_locked:
-                if is_locked:
-                    shutil.rmtree(path.with_suffix(""), ignore_errors=True)
+                if is_locked and _list_unfinished(directory):
+                    shutil.rmtree(directory / INPUTS, ignore_errors=True)
+                elif is_locked:
+                    shutil.rmtree(directory, ignore_errors=True)
                     path.with_suffix(_SECRET).unlink(missing_ok=True)
         for hint in filter(retention.has_expired, parent.glob("command-*")):
             hint.unlink()
@@ -107,12 +115,6 @@ def _iter_resumable(parent: Path, script: str) -> Iterator[str]:
     }
     for journal in retention.sort_latest_first(folder.glob("*")):
         yield from (name for name in runs if retention.identify_run(journal.stem) in runs[name])
-
-
-def _is_needed(lock: Path) -> bool:
-    if _list_unfinished(lock.with_suffix("")):
-        return True
-    return not retention.has_expired(lock) and retention.count_excess_bytes() <= 0
 
 
 def _list_unfinished(directory: Path) -> set[str]:

@@ -37,7 +37,8 @@ async def upload_output(server: ApiServer, call: Call) -> Empty | Refusal:
         return held
     if held.block_count >= MAX_BLOCKS_PER_TASK:
         return Refusal(RefusalCode.BAD_REQUEST, f"this task already has {MAX_BLOCKS_PER_TASK} blocks of output")
-    return await server.inputs.add(held.job, held.owner, call.path("id"), [(raw_cid(call.raw), call.raw)]) or Empty()
+    blocks = [(raw_cid(call.raw), call.raw)]
+    return await server.inputs.add(held.job, held.owner, call.path("id"), blocks, is_output=True) or Empty()
 
 
 async def _find_call(server: ApiServer, call: Call, *, must_relay: bool = True) -> RelayingCall | Refusal:

@@ -40,7 +40,7 @@ _ADD: Final = Sql("""
 
 
 class InputBlock(Value, frozen=True):
-    """The CID of a block's encrypted form, and the block's size."""
+    """The name under which a block is stored, and its size."""
 
     stored: Cid
     size_bytes: int
@@ -58,7 +58,7 @@ class AddInputBlocks(Operation[Refusal | None], frozen=True, kw_only=True):
 
 
 class StoredBlock(Value, frozen=True):
-    """The owner of an input's block, and the CID of its encrypted form."""
+    """The owner of an input's block, and the name under which it is stored."""
 
     owner: str
     stored: Cid

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import json
 import os
 import random
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -27,8 +29,10 @@ from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ApiError, ConfigurationError, UnsupportedValue
 from swarm.executors.base import Execution, Tools
+from swarm.process.retention import KEPT_S, measure_tree
 from swarm.protocol.inputs import MAX_INPUT_BYTES, Permit, is_valid_permit
 from swarm.protocol.signing import peer_id_from_seed
+from swarm.storage.blocks import BlockStore
 from swarm.wire import Hello, NewTask, TaskBody
 from swarm.worker.inputs.blocks import list_leaves
 from tests.patience import TEST_TIMEOUT_S
@@ -368,6 +372,24 @@ async def test_a_private_root_reuses_the_encrypted_inputs_of_an_earlier_release(
         with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
             assert await list_missing(carol, LEAF) == []
             assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
+
+
+def test_a_private_root_drops_the_inputs_that_it_has_not_used_for_a_week(tmp_path: Path) -> None:
+    old = BlockStore(tmp_path, max_bytes=None, clock=lambda: time.time() - KEPT_S - 60)
+    with contextlib.closing(old):
+        old.put_many(DAG.blocks.items())
+    with open_private_blocks(tmp_path) as blocks:
+        assert blocks.list_missing([LEAF]) == []
+    with open_private_blocks(tmp_path) as blocks:
+        assert set(blocks.list_missing(list(DAG.blocks))) == DAG.blocks.keys() - {LEAF}
+    assert measure_tree(tmp_path) < 2 * LEAF_BYTES
+
+
+def test_a_private_root_starts_without_its_inputs_if_their_index_is_damaged(tmp_path: Path) -> None:
+    (tmp_path / "index.sqlite").write_bytes(b"damaged" * 1000)
+    with open_private_blocks(tmp_path) as blocks:
+        blocks.add_kept(DAG.blocks.items())
+        assert blocks.read(LEAF) == DATA[:LEAF_BYTES]
 
 
 async def test_a_private_root_drops_a_damaged_input_of_an_earlier_run(tmp_path: Path) -> None:

@@ -42,6 +42,16 @@ def test_a_root_beyond_the_limit_stays_until_its_run_has_finished(journal, has_l
     assert not directory.exists()
 
 
+def test_the_root_of_an_unfinished_run_loses_only_its_inputs(journal):
+    directory = fill_root(journal, 1000)
+    journal.mark(is_finished=False)
+    (directory / "inputs").mkdir()
+    delete_unneeded()
+    (directory / "inputs/pack").write_bytes(bytes(2_000_000))
+    delete_unneeded()
+    assert os.listdir(directory) == ["results"]
+
+
 def test_a_small_root_stays_until_it_expires(journal):
     directory = fill_root(journal, 1000)
     delete_unneeded()
