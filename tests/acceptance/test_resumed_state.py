@@ -281,6 +281,38 @@ with multiprocessing.get_context("fork").Pool(2, {}) as pool:
 """
 
 
+SCALED = """
+import decimal, multiprocessing
+decimal.getcontext().prec = {}
+FACTOR = {}
+def scale(number):
+    return number * FACTOR
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(pool.map(scale, [1]))
+"""
+
+
+def test_a_change_is_named_relative_to_the_latest_run(user):
+    user.run(SCALED.format(6, 1))
+    user.run(SCALED.format(9, 2), "--resume")
+    assert "FACTOR is not the same" in " ".join(user.run(SCALED.format(9, 1), "--resume").stderr.split())
+
+
+DECODER = """
+import json, multiprocessing
+json.loads = {}
+def parse(text):
+    return json.loads(text)
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    print(pool.map(parse, ["1.10"]))
+"""
+
+
+def test_a_method_without_a_pickle_prevents_reuse(user):
+    assert user.run(DECODER.format("json.JSONDecoder(parse_float=str).decode")).stdout == "['1.10']\n"
+    assert user.run(DECODER.format("json.JSONDecoder(parse_float=float).decode"), "--resume").stdout == "[1.1]\n"
+
+
 def test_a_setting_without_a_pickle_prevents_reuse_unless_the_initializer_sets_it(user):
     assert user.run(PARSER.format(True, "configure()")).stdout.startswith("1 ")
     edited = user.run(PARSER.format(False, "configure()"), "--resume")

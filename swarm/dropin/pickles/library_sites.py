@@ -87,7 +87,7 @@ class Site(NamedTuple):
     sources: frozenset[str] = frozenset()
 
     def list_replaced(self, called: Container[str]) -> list[Variable]:
-        """Return the variables that get their whole value from it, unless calls with some names repeat that."""
+        """Return the variables that it replaces, unless calls repeat it. ``called`` has the names that they use."""
         if self.use.function and self.target.path[-1] in called:
             return []
         return [one for one in self.variables if one.setter or self.use.action is Action.ASSIGN]

@@ -48,9 +48,12 @@ def describe_variables(addresses: Sequence[Address]) -> dict[Address, Descriptio
 
 
 def is_opaque(description: Description) -> bool:
-    """Return whether a value has neither a pickle nor a name, so that all instances of its class seem equal."""
+    """Return whether a value or one of its items has no pickle. Its digest is then only a name, which is ambiguous."""
     _, digest, _, items = description
-    return items is None and digest.isascii() and digest.endswith(b":")
+    if items is not None:
+        return any(map(is_opaque, items.values()))
+    is_text = digest.decode(errors="ignore").encode() == digest
+    return is_text and b":" in digest
 
 
 def _describe(value: Any, depth: int) -> Description:

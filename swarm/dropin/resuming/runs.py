@@ -156,10 +156,10 @@ class Runs:
         return calls.pop() if calls and all(one.run in self.unchecked for one in calls[-1].attempts) else None
 
     def find_difference(self, definition: Defined) -> str | None:
-        """Return something that a function depends on, and that has changed since the earlier runs used it."""
+        """Return something that a function depends on, and that has changed since the latest of the closest runs."""
         differences = [
             sorted({name for name, _ in earlier.items() ^ definition.dependencies.items()})
-            for earlier in self._definitions.get(definition.function, ())
+            for earlier in reversed(self._definitions.get(definition.function, ()))
         ]
         return next(iter(min(differences, key=len, default=())), None)
 
