@@ -25,6 +25,7 @@ from tests.acceptance.lab_hosts.caller import Caller, open_caller
 HOST = "lab1"
 ADDED_HOST = "added"
 NEW_HOST = "new"
+OTHER_RELEASE = "other release"
 CONVERTER = "convert_photographs.py"
 #: The programs have only these packages. scikit-learn would also load pandas and PyArrow, and hosts would get them.
 SCIKIT_LEARN = "scikit-learn==1.9.1"
@@ -81,18 +82,31 @@ def _digest_output(caller: Caller) -> list[tuple[str, int]]:
 class _Bench:
     """A caller on the first core, and its hosts on the last."""
 
-    def __init__(self, lab: Lab, directory: Path, cpus: Sequence[int], swarm: str) -> None:
+    def __init__(self, lab: Lab, directory: Path, cpus: Sequence[int], swarm: str, other_release: str | None) -> None:
         self._lab = lab
         self._cpus = cpus
         self._swarm = swarm
+        self._releases = {"swarm": swarm}
+        if other_release is not None:
+            self._releases[OTHER_RELEASE] = other_release
         self._caller = open_caller(lab, directory)
         self._python = install_package("one-host", f"{SCIKIT_LEARN} {PILLOW}")
         self._caller.variables["PATH"] = f"{self._python.parent}:{self._caller.variables['PATH']}"
         for name in ("run_on_host.py", CONVERTER):
             shutil.copy(PROGRAMS / name, self._caller.directory)
 
+    def warm_up(self, name: str) -> None:
+        """Give a workload's host the worker and the packages, unless it must be a new one."""
+        workload = WORKLOADS[name]
+        if workload.host == NEW_HOST:
+            return
+        host = self._prepare_host(workload.host)
+        program = self._prepare_program(name if host == ADDED_HOST else "start", 1)
+        for release in self._releases.values():
+            _run(self._caller, release, "python", "--on", host, "--no-local", *program)
+
     def measure(self, name: str, scale: float) -> dict[str, float]:
-        """Return the times of the swarm and of its references."""
+        """Return the times of the swarm and of its references. If only the host runs calls, the start is left out."""
         workload = WORKLOADS[name]
         host = self._prepare_host(workload.host)
         program = self._prepare_program(name, max(1, round(workload.calls * scale)))
@@ -101,7 +115,10 @@ class _Bench:
         times = {"python": python_s}
         if workload.moves_data:
             times = {"ssh": _run(self._caller, "sh", "-c", f"tar c pieces | ssh {host} 'tar x && rm -r pieces'")[0]}
-        commands = {"swarm": [self._swarm, "python", "--on", host, *workload.options, *program]}
+        commands = {
+            system: [release, "python", "--on", host, *workload.options, *program]
+            for system, release in self._releases.items()
+        }
         if name == "search":
             python = install_package("dask-search", f"{SCIKIT_LEARN} {PACKAGES['dask']}")
             commands["Dask"] = [
@@ -116,10 +133,14 @@ class _Bench:
                 sys.exit(f"with {system}, {name} printed {found!r} instead of {expected!r}")
             if _digest_output(self._caller) != files:
                 sys.exit(f"with {system}, {name} wrote other files than with python")
+        if name != "start" and "--no-local" in workload.options:
+            program = self._prepare_program("start", WORKLOADS["start"].calls)
+            for system, release in self._releases.items():
+                times[system] -= _run(self._caller, release, "python", "--on", host, "--no-local", *program)[0]
         return times
 
     def _prepare_host(self, name: str) -> str:
-        """Return a running host. Unless it is a new one, it has a worker."""
+        """Return a running host."""
         if name in self._lab.hosts:
             return name
         host = f"{name}{len(self._lab.hosts)}" if name == NEW_HOST else name
@@ -128,8 +149,6 @@ class _Bench:
         os.sched_setaffinity(0, self._cpus[:1])
         if name == ADDED_HOST:
             _run(self._caller, self._swarm, "hosts", "add", "--yes", host)
-        if name != NEW_HOST:
-            _run(self._caller, self._swarm, "python", "--on", host, "--no-local", *self._prepare_program("start", 1))
         return host
 
     def _prepare_program(self, name: str, calls: int) -> list[str]:
@@ -165,11 +184,11 @@ class _Bench:
 
 
 @contextlib.contextmanager
-def _open_bench(directory: Path, swarm: str) -> Iterator[_Bench]:
+def _open_bench(directory: Path, swarm: str, other_release: str | None = None) -> Iterator[_Bench]:
     cpus = sorted(os.sched_getaffinity(0))
     os.sched_setaffinity(0, cpus[-1:])  # the jump host inherits it
     with open_lab(directory / "lab") as lab:
-        yield _Bench(lab, directory, cpus, swarm)
+        yield _Bench(lab, directory, cpus, swarm, other_release)
 
 
 def plot_speedup(directory: Path, image: Path, *, swarm: str) -> None:
@@ -177,6 +196,7 @@ def plot_speedup(directory: Path, image: Path, *, swarm: str) -> None:
     python = install_package("matplotlib", MATPLOTLIB)
     points = []
     with _open_bench(directory, swarm) as bench:
+        bench.warm_up("computation")
         for scale in PLOTTED_SCALES:
             times = bench.measure("computation", scale)
             points.append((times["python"], times["python"] / times["swarm"]))
@@ -184,14 +204,21 @@ def plot_speedup(directory: Path, image: Path, *, swarm: str) -> None:
     subprocess.run([python, PROGRAMS / "plot_speedup.py", json.dumps(points), image], check=True)
 
 
-def compare_workloads(directory: Path, names: Sequence[str], *, swarm: str, scale: float, runs: int) -> None:
-    """Print the median times of some workloads, beside each of their references."""
-    with _open_bench(directory, swarm) as bench:
-        print(f"{'':12}{'first run':>10}{'median':>10}{'reference':>23}{'ratio':>8}")
+def compare_workloads(
+    directory: Path, names: Sequence[str], *, swarm: str, other_release: str | None, scale: float, runs: int
+) -> None:
+    """Print the median times of some workloads, beside each of their references.
+
+    A machine's speed can change between runs, so each ratio is taken within one.
+    """
+    with _open_bench(directory, swarm, other_release) as bench:
+        print(f"{'':12}{'swarm':>10}{'reference':>23}{'ratio':>8}  range")
         for name in names:
+            bench.warm_up(name)
             times = [bench.measure(name, scale) for _ in range(runs)]
             medians = {system: statistics.median(run[system] for run in times) for system in times[0]}
             took_s = medians.pop("swarm")
             for system, reference_s in medians.items():
-                own = f"{name:12}{times[0]['swarm']:8.1f} s{took_s:8.1f} s"
-                print(f"{own}{system:>14}{reference_s:7.1f} s{took_s / reference_s:8.2f}", flush=True)
+                ratios = [run["swarm"] / run[system] for run in times]
+                spread = f"{statistics.median(ratios):8.2f}  {min(ratios):.2f} to {max(ratios):.2f}"
+                print(f"{name:12}{took_s:8.1f} s{system:>14}{reference_s:7.1f} s{spread}", flush=True)
