@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from swarm._compat.importer import find_moved_modules
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 #: Without ``/proc``, this is the earliest record of the variables that the program has inherited.
 _VARIABLES = dict(os.environ)
