@@ -9,8 +9,8 @@ from pathlib import Path
 
 import markupsafe._speedups
 
+from harness.package_index import list_files, write_files
 from swarm.content.environment import OWN_PYTHON
-from tests.package_index import list_files, write_files
 
 SITE = f"lib/python{OWN_PYTHON}/site-packages"
 #: A compiled module that works in any package, under this name.

@@ -20,11 +20,11 @@ import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
+from harness.services.postgres import Postgres, postgres_cluster
+from harness.unsynced import skip_ledger_syncs
 from swarm.privacy import known
-from tests.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
-from tests.postgres import Postgres, postgres_cluster
 from tests.tiers import is_exhaustive, is_long, may_have_tests
-from tests.unsynced import skip_ledger_syncs
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -50,7 +50,9 @@ structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.pla
 skip_ledger_syncs()
 
 # The search for secrets would take the suite for the user's program, and read all of its modules again in each test.
-known._LIBRARY_PATHS += tuple(f"{Path(__file__).parents[1] / name}/" for name in ("rendezvous", "scripts", "tests"))
+known._LIBRARY_PATHS += tuple(
+    f"{Path(__file__).parents[1] / name}/" for name in ("harness", "rendezvous", "scripts", "tests")
+)
 
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
 

@@ -17,7 +17,7 @@ from http_message_signatures import (
     algorithms,
 )
 
-from tests.sites import ReceivedRequest
+from harness.sites import ReceivedRequest
 
 #: The components that the Web Bot Auth draft requires a signature to cover.
 COVERED = ('"@authority"', '"signature-agent";key="sig1"')

@@ -18,8 +18,8 @@ from dramatiq import Message
 from dramatiq.brokers.redis import RedisBroker
 from figures import Figures, cpu_s
 
-from tests.acceptance.harness import ChildProcess, Scene, until
-from tests.free_port import free_port
+from harness.free_port import free_port
+from harness.scene import ChildProcess, Scene, until
 
 #: More threads are no faster because of the GIL.
 SENDERS = 2

@@ -25,11 +25,11 @@ need("attrs", "libp2p", "uvloop")
 
 import attrs
 
+from harness.network.netns import Namespace, two_machines
+from harness.scene import Root, Scene, until
 from scripts.bench import input_functions
 from swarm import Pool
 from swarm.client import Client
-from tests.acceptance.harness import Root, Scene, until
-from tests.acceptance.netns import Namespace, two_machines
 
 TARGET_COPIES: Final = 2.5
 #: Workers find each other, and report their peers, every 10 s.

@@ -19,7 +19,7 @@ import attrs
 import orjson
 from figures import Figures, cpu_s
 
-from tests.acceptance.harness import Root, Scene, Worker, until
+from harness.scene import Root, Scene, Worker, until
 
 WARM_UP = 500
 #: Each poll costs the root a millisecond. The interval does not affect the figures.

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 
 import attrs
 
+from harness.internet_check.deployment import API_PORT, TLS, Deployment, Worker
+from harness.scene import noop
 from scripts.checks.growth import Sample, sample_process, trend
 from swarm.wire.network import HOLE_PUNCH
-from tests.acceptance.harness import noop
-from tests.acceptance.internet_check.deployment import API_PORT, TLS, Deployment, Worker
 
 #: The interval between tasks, and between samples of the root.
 STEP_S = 5.0

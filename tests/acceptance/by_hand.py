@@ -10,10 +10,10 @@ from typing import Any
 
 from eth_account import Account
 
+from harness.scene import Reply, RootApi
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.protocol.signing import enrolment_digest, parse_join_link, peer_id_from_seed, sign_enrolment
-from tests.acceptance.harness import Reply, RootApi
 
 HELLO = {"version": "0.1.0", "kinds": {"noop": "1"}, "slots": 8}
 

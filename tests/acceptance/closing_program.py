@@ -10,11 +10,11 @@ import threading
 from pathlib import Path
 
 import swarm
+from harness.scene import until
 from swarm.api.profile import read_profile
 from swarm.client import Client
 from swarm.errors import ClosedError
 from tests.acceptance import pool_tasks as tasks
-from tests.acceptance.harness import until
 
 CONTENT = b"SQLite format 3\0" * 8
 #: More than the descriptors that a pool frees.

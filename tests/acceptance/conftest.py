@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene
-from tests.rendezvous.chain.hardhat import Hardhat, running_hardhat
+from harness.scene import Scene
+from harness.services.hardhat import Hardhat, running_hardhat
 
 
 @pytest.fixture(scope="session")

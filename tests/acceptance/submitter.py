@@ -9,8 +9,8 @@ from typing import Any
 
 import httpx
 
-from tests.acceptance.harness import RootApi, until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import RootApi, until
 
 
 class Submitter:

@@ -4,8 +4,8 @@ import json
 import re
 import sys
 
-from tests.acceptance.lab_hosts import open_lab
-from tests.acceptance.lab_hosts.caller import Caller
+from harness.lab_hosts import open_lab
+from harness.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
 
 #: Loading a result prints a line. Without pickle, a worker cannot return it.

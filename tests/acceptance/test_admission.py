@@ -6,13 +6,13 @@ import shlex
 
 import httpx
 
+from harness.free_port import free_port
+from harness.network.netns import Namespace, two_machines
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import ChildProcess, Scene, command, noop, until
+from harness.services.nginx import is_listening, nginx_command
 from swarm.protocol.local_proof import list_secret_directories
 from swarm.protocol.signing import parse_join_link
-from tests.acceptance.harness import ChildProcess, Scene, command, noop, until
-from tests.acceptance.netns import Namespace, two_machines
-from tests.free_port import free_port
-from tests.nginx import is_listening, nginx_command
-from tests.patience import TEST_TIMEOUT_S
 
 NO_P2P = ("--p2p", "off")
 

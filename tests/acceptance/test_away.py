@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import AWAIT_WORKERS, Scene, Worker, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.sites import ReceivedRequest, open_site, reply
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import AWAIT_WORKERS, Scene, Worker, until
+from harness.sites import ReceivedRequest, open_site, reply
 
 LEASE_S = 4
 PAGES = 12

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.acceptance.harness import Scene
-from tests.preloaded import run
-from tests.sites import open_site, reply
+from harness.preloaded import run
+from harness.scene import Scene
+from harness.sites import open_site, reply
 
 
 def swarm_root(*arguments: str | Path) -> str:

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
+from harness.scene import Scene, until
+from harness.sites import Page, open_site, redirect, reply
 from swarm import crawl
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.client import Client
 from swarm.errors import BadRun
-from tests.acceptance.harness import Scene, until
 from tests.command import CommandResult, Swarm
-from tests.sites import Page, open_site, redirect, reply
 
 pytestmark = pytest.mark.xdist_group("bad_runs")
 

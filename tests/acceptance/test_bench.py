@@ -6,9 +6,9 @@ import re
 import subprocess
 import sys
 
-from tests.acceptance.harness import PROJECT
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT
+from harness.tied import tied
 
 #: The run takes half a minute on an idle two-core machine.
 RUN_S = 3 * TEST_TIMEOUT_S

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -10,12 +9,14 @@ from typing import Any
 
 import pytest
 
+from harness.payments import REWARD, Paid, paying_on
+from harness.preloaded import run
+from harness.scene import Root, Scene, noop, until
+from harness.services.hardhat import ETHER, Hardhat
+from harness.vouchers import all_have, earned_wei, money
 from rendezvous.chain.escrow import decode_channel
 from swarm.eth.calldata import channel_call
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
-from tests.acceptance.test_paid import REWARD, Paid, check_earnings, paying_on
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import ETHER, Hardhat
+from tests.acceptance.test_paid import check_earnings
 
 pytestmark = pytest.mark.acceptance
 
@@ -32,22 +33,6 @@ def submit(root: Root, count: int) -> list[str]:
     tasks = [noop(more={"reward_wei": str(REWARD)}) for _ in range(count)]
     submitted = root.api.call("POST", "/v1/tasks", {"tasks": tasks, "settle": "channel"}).ok()
     return [task["id"] for task in submitted["tasks"]]
-
-
-def all_have(root: Root, tasks: list[str], flag: str) -> bool:
-    return all(root.api.task(task).get(flag) for task in tasks)
-
-
-def money(worker: Worker, name: str, *options: str, code: int = 0) -> str:
-    """Run ``swarm-worker wallet`` or ``redeem`` on a worker's data directory."""
-    result = run("swarm-worker", name, "--data", str(worker.data), *options)
-    assert result.returncode == code, result.stdout + result.stderr
-    return result.stdout
-
-
-def earned_wei(worker: Worker) -> int:
-    output = json.loads(money(worker, "wallet", "--json"))
-    return sum(int(channel["earned_wei"]) for channel in output["channels"])
 
 
 def settled_wei(paid: Paid, payee: str) -> int:

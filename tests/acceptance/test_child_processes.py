@@ -8,8 +8,8 @@ import signal
 import msgspec
 import pytest
 
-from tests.acceptance.harness import until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from tests.process_state import find_descendants, list_processes
 from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES

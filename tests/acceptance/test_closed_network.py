@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, Scene, noop, until
-from tests.kubo import make_kubo, running_kubo
+from harness.scene import PROJECT, Scene, noop, until
+from harness.services.kubo import make_kubo, running_kubo
 
 
 def read_guide_commands() -> list[str]:

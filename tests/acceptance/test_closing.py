@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene
 from tests.acceptance import closing_program, pool_tasks
-from tests.acceptance.harness import PROJECT, Scene
-from tests.patience import TEST_TIMEOUT_S
 
 LONG_ROUNDS = int(os.environ.get("CLOSING_ROUNDS", "45"))
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import httpx
 
-from tests.acceptance.harness import PROJECT, ChildProcess, Scene, command, until
-from tests.acceptance.netns import two_machines
-from tests.patience import TEST_TIMEOUT_S
+from harness.network.netns import two_machines
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, ChildProcess, Scene, command, until
 
 PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, command, until
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, command, until
+from harness.terminal import COLUMNS, read_screen
+from harness.tied import tied
 from tests.acceptance.test_guide import read_commands
-from tests.patience import TEST_TIMEOUT_S
-from tests.terminal import COLUMNS, read_screen
-from tests.tied import tied
 
 pytestmark = pytest.mark.acceptance
 

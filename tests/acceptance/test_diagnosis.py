@@ -7,14 +7,14 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from harness.network.internet import Host, new_internet
+from harness.scene import Scene
 from swarm.api.peer_access import probe_peer
 from swarm.doctor.connectivity import check_connectivity
 from swarm.doctor.finding import Finding, Verdict
 from swarm.net.causes import Cause
 from swarm.net.diagnosis import diagnose
 from swarm.wire import PeerSettings
-from tests.acceptance.harness import Scene
-from tests.acceptance.internet import Host, new_internet
 
 T = TypeVar("T")
 PORT = 8765

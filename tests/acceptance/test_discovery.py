@@ -8,9 +8,9 @@ import secrets
 from pathlib import Path
 from typing import Any
 
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
-from tests.acceptance.netns import two_machines
-from tests.nginx import nginx_command
+from harness.network.netns import two_machines
+from harness.scene import Root, Scene, Worker, noop, until
+from harness.services.nginx import nginx_command
 
 #: The target is two seconds on an idle machine. Allow for load from other tests.
 MDNS_S = 5 * 2.0

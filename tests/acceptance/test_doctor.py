@@ -7,10 +7,10 @@ import resource
 import signal
 from typing import Any
 
-from tests.acceptance.harness import Root, Scene, noop, until
-from tests.kubo import running_kubo
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import Root, Scene, noop, until
+from harness.services.kubo import running_kubo
 
 
 def _doctor(scene: Scene, *arguments: str, login: bool = True) -> tuple[int, dict[str, dict[str, Any]]]:

@@ -15,14 +15,14 @@ from pathlib import Path
 import psutil
 import pytest
 
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene, until
+from harness.terminal import Terminal
 from swarm.content.call_reports import decode_report
 from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
-from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_sent_code import Lab, omit_waits
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
-from tests.terminal import Terminal
 
 pytestmark = pytest.mark.xdist_group("drop_ins")  # so that the swarm is started only once
 

@@ -6,10 +6,10 @@ import json
 import sys
 from typing import Any
 
+from harness.preloaded import run as run_command
+from harness.scene import PROJECT, Scene, until
 from swarm.client import Client, Result
 from swarm.wire import NewTask
-from tests.acceptance.harness import PROJECT, Scene, until
-from tests.preloaded import run as run_command
 
 
 def test_embedded_worker_example_counts_words(scene: Scene) -> None:

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness.package_index import Index, list_files, write_files
+from harness.scene import PROJECT, Scene, until
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
-from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_pool import result
 from tests.acceptance.test_sent_code import Lab, lock_package, run_bundle
-from tests.package_index import Index, list_files, write_files
 
 pytestmark = pytest.mark.xdist_group("environments")  # so that the swarm is started only once
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from tests.acceptance.harness import Root, Scene, noop, until
-from tests.acceptance.test_paid import REWARD, paying_on
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import Hardhat
-from tests.sites import ReceivedRequest, open_site, reply
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
+from harness.scene import Root, Scene, noop, until
+from harness.services.hardhat import Hardhat
+from harness.sites import ReceivedRequest, open_site, reply
 
 ITEMS = range(12)
 FIELDS = ("-e", "title=h1::text")

@@ -6,9 +6,9 @@ import venv
 
 import pytest
 
+from harness.lab_hosts import open_lab
+from harness.lab_hosts.caller import Caller
 from swarm.content.file_uses import MAX_PATHS
-from tests.acceptance.lab_hosts import open_lab
-from tests.acceptance.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
 from tests.conda_environment import add_package
 

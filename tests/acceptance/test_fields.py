@@ -6,9 +6,9 @@ import csv
 from itertools import count
 from pathlib import Path
 
-from tests.acceptance.harness import ChildProcess, Scene, command
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import ReceivedRequest, open_site, reply
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import ChildProcess, Scene, command
+from harness.sites import ReceivedRequest, open_site, reply
 
 PRODUCTS = 240
 #: The number of products served before the price's CSS class changes.

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene
+from harness.package_index import write_files
+from harness.scene import Scene
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import write_files
 
 pytestmark = pytest.mark.xdist_group("files")  # so that the swarm is started only once
 

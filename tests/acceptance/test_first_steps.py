@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from tests.acceptance.harness import Scene, Worker, until
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, Worker, until
 
 
 def _banner(worker: Worker) -> list[str] | None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from tests.acceptance.harness import ChildProcess, Scene, until
-from tests.acceptance.netns import new_namespace
-from tests.nginx import is_listening
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, reply
+from harness.network.netns import new_namespace
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import ChildProcess, Scene, until
+from harness.services.nginx import is_listening
+from harness.sites import open_site, reply
 
 HOST = "wiki.company.example"
 PORT = 3128

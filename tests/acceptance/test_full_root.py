@@ -4,9 +4,9 @@ import json
 
 import httpx
 
-from scripts.checks.lab_suite.code_lab import POOL, CodeLab
-from scripts.checks.lab_suite.storage import MB, delete_jobs, fill_store, measure_blocks
-from tests.acceptance.harness import until
+from harness.lab_suite.code_lab import POOL, CodeLab
+from harness.lab_suite.storage import MB, delete_jobs, fill_store, measure_blocks
+from harness.scene import until
 from tests.acceptance.test_money import Programs, settled, wallet
 
 __all__ = ["wallet"]

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 
 pytestmark = pytest.mark.xdist_group("functions_without_crawler")
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.acceptance.lab_hosts.caller import Caller
+from harness.lab_hosts.caller import Caller
 from tests.acceptance.test_hosts import run
 
 #: The variable looks secret, so the host does not get it.

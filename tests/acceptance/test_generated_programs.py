@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.acceptance.harness import PROJECT
-from tests.tied import tied
+from harness.scene import PROJECT
+from harness.tied import tied
 
 
 def check(*arguments):

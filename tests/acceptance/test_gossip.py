@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from tests.acceptance.harness import until
-from tests.acceptance.netns import new_namespace
-from tests.nginx import nginx_command
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, reply
+from harness.network.netns import new_namespace
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
+from harness.services.nginx import nginx_command
+from harness.sites import open_site, reply
 
 ITEMS = 30
 PEER_PORT = 4001

@@ -9,11 +9,11 @@ import msgspec
 import psutil
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import command, until
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import parse_join_link
-from tests.acceptance.harness import command, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
 from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import SAMPLES
 

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT
-from tests.kubo import find_kubo
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT
+from harness.services.kubo import find_kubo
+from harness.tied import tied
 
 pytestmark = pytest.mark.acceptance
 

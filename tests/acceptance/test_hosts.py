@@ -8,13 +8,13 @@ import textwrap
 
 import pytest
 
-from tests.acceptance.harness import command, until
-from tests.acceptance.lab_hosts import open_lab
-from tests.acceptance.lab_hosts.caller import Caller
-from tests.acceptance.lab_hosts.scenarios import check_bare_hosts
-from tests.acceptance.lab_hosts.slurm_scenarios import check_batch_script
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
+from harness.lab_hosts import open_lab
+from harness.lab_hosts.caller import Caller
+from harness.lab_hosts.scenarios import check_bare_hosts
+from harness.lab_hosts.slurm_scenarios import check_batch_script
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import command, until
 
 SWARM_PYTHON = (*command("swarm"), "python")
 #: This machine shares its own files, so calls run in place.

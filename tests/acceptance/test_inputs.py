@@ -8,17 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from harness.scene import AWAIT_NOBODY, Scene, until
+from harness.services.kubo import running_kubo
+from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
+from harness.two_roots import second_root
 from scripts.bench.input_functions import digest
 from scripts.bench.input_spread import measure
 from swarm import Pool
 from swarm.client import Client
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.errors import TaskError
-from tests.acceptance.harness import AWAIT_NOBODY, Scene, until
 from tests.acceptance.test_backup import swarm_root
-from tests.acceptance.test_two_roots import second_root
-from tests.kubo import running_kubo
-from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 
 WORKER = ("--p2p", "off", "--tasks", digest.__module__)
 

@@ -6,12 +6,12 @@ import socket
 
 import pytest
 
-from tests.acceptance.harness import Scene
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
 from tests.conda_environment import COMPILED, SITE, add_package, add_python, install_compiled
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = pytest.mark.xdist_group("installed")  # so that the swarm is started only once
 

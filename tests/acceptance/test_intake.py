@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 import signal
 
-from tests.acceptance.harness import Scene, until
-from tests.redis_server import RedisServer, running_redis
+from harness.scene import Scene, until
+from harness.services.redis_server import RedisServer, running_redis
 
 MESSAGES = 2_000
 KILLS = 2

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.acceptance.internet import new_internet
-from tests.acceptance.internet_check.deployment import Deployment
-from tests.acceptance.internet_check.scenarios import SCENARIOS
+from harness.internet_check.deployment import Deployment
+from harness.internet_check.scenarios import SCENARIOS
+from harness.network.internet import new_internet
 
 
 @pytest.mark.parametrize("name", ["homes", "forwarded-port"])

@@ -11,14 +11,14 @@ from typing import Any
 import httpx
 import pytest
 
+from harness.exactly_once import assert_finished_once
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import RootApi, Scene, Worker, noop, until
+from harness.services.kubo import Kubo, make_kubo, running_kubo
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.protocol.identity import write_private
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import RootApi, Scene, Worker, noop, until
-from tests.free_port import free_port
-from tests.kubo import Kubo, make_kubo, running_kubo
-from tests.patience import TEST_TIMEOUT_S
 
 PAGES = 12
 

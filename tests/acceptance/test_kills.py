@@ -7,14 +7,14 @@ import threading
 import time
 from pathlib import Path
 
+from harness.exactly_once import assert_finished_once
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, Worker, noop, until
 from swarm.model import Reason, Status
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Scene, Worker, noop, until
 from tests.acceptance.plugins import POISON, install
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.acceptance.submitter import Submitter
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
 
 ROOT_KILLS = 10
 SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 20

@@ -1,10 +1,10 @@
 """Short versions of the scenarios in ``scripts/checks/lab``."""
 
-from scripts.checks.lab_suite.code_lab import INTERFACES
-from scripts.checks.lab_suite.faults import Lab, check_bad_inputs, check_broken_worker, check_spot_checked_job
-from scripts.checks.lab_suite.faults_calls import validate_twice, work
-from scripts.checks.lab_suite.sharing import open_code_lab, run_long_calls, run_models
-from tests.acceptance.harness import Scene
+from harness.lab_suite.code_lab import INTERFACES
+from harness.lab_suite.faults import Lab, check_bad_inputs, check_broken_worker, check_spot_checked_job
+from harness.lab_suite.faults_calls import validate_twice, work
+from harness.lab_suite.sharing import open_code_lab, run_long_calls, run_models
+from harness.scene import Scene
 
 
 def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):

@@ -1,8 +1,8 @@
 """A short version of ``scripts/checks/lab broken-beside-busy``."""
 
-from scripts.checks.lab_suite.code_lab import DROP_IN, POOL, CodeLab
-from scripts.checks.lab_suite.faults_code import check_busy_workers
-from tests.acceptance.harness import Scene
+from harness.lab_suite.code_lab import DROP_IN, POOL, CodeLab
+from harness.lab_suite.faults_code import check_busy_workers
+from harness.scene import Scene
 
 
 def test_sent_code_waits_for_the_healthy_worker(tmp_path):

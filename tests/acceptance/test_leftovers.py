@@ -11,41 +11,41 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import make_run_directory, tied
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT
+from harness.tied import make_run_directory, tied
 
 #: Programs that start a service, print its PIDs and wait to be killed.
 RUNS = {
     "postgresql": """
-        from tests.postgres import postgres_cluster
+        from harness.services.postgres import postgres_cluster
         with postgres_cluster(durable=False) as cluster:
             report(cluster.process.pid)
     """,
     "kubo": """
-        from tests.kubo import running_kubo
+        from harness.services.kubo import running_kubo
         with running_kubo(directory / "kubo") as daemon:
             report(daemon.process.pid)
     """,
     "redis": """
-        from tests.redis_server import running_redis
+        from harness.services.redis_server import running_redis
         with running_redis(directory) as server:
             report(server.client.info()["process_id"])
     """,
     "hardhat": """
-        from tests.rendezvous.chain.hardhat import running_hardhat
+        from harness.services.hardhat import running_hardhat
         with running_hardhat() as node:
             report(node.process.pid)
     """,
     "root and worker": """
-        from tests.acceptance.harness import Scene
+        from harness.scene import Scene
         with Scene(directory) as scene:
             root = scene.root("--p2p", "off")
             worker = scene.worker(root, "--p2p", "off", name="alice")
             report(root.process.pid, worker.process.pid)
     """,
     "demo": """
-        from tests.acceptance.harness import until
+        from harness.scene import until
         from tests.acceptance.test_demo import start
         demo = start(directory, directory / "out", "--unpaid")
         until(lambda: "root listening at" in (directory / "out").read_text(), "the demo's root")

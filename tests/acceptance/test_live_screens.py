@@ -6,11 +6,11 @@ import signal
 
 import pytest
 
-from tests.acceptance.harness import Scene, command, noop, until
-from tests.acceptance.test_paid import REWARD, paying_on
-from tests.free_port import free_port
-from tests.preloaded import run
-from tests.terminal import COLUMNS, Terminal, read_screen
+from harness.free_port import free_port
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
+from harness.scene import Scene, command, noop, until
+from harness.terminal import COLUMNS, Terminal, read_screen
 
 pytestmark = pytest.mark.acceptance
 

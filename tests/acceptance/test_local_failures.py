@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 import psutil
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from swarm.errors import SwarmError
 from swarm.local import LocalSettings, open_local
-from tests.acceptance.harness import until
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline, list_processes
 
 

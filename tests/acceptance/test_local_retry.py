@@ -5,9 +5,9 @@ import shlex
 
 import pytest
 
+from harness.sites import open_site, reply
 from swarm.cli.base import run
 from swarm.cli.commands import cli
-from tests.sites import open_site, reply
 
 
 @pytest.fixture

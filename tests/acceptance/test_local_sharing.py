@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import ChildProcess, Scene, command, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import ChildProcess, Scene, command, until
+from harness.tied import tied
 
 PAGES = 12
 

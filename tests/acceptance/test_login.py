@@ -2,13 +2,13 @@
 
 from urllib.parse import parse_qs
 
+from harness.scene import Scene
+from harness.sites import open_site, redirect, reply
 from swarm import crawl
 from swarm.cli.base import run as run_command
 from swarm.cli.commands import cli
 from swarm.client import Client
-from tests.acceptance.harness import Scene
 from tests.conformance.test_generated_logins import Club
-from tests.sites import open_site, redirect, reply
 from tests.swarm.crawler.access import login_sites
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")

@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Scene, noop, until
+from harness.exactly_once import assert_finished_once
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, noop, until
 from tests.acceptance.proxy import Proxy, Verdict
-from tests.patience import TEST_TIMEOUT_S
 
 
 @pytest.mark.parametrize("root_dies", [False, True], ids=["root_stays_up", "root_restarts"])

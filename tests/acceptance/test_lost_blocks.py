@@ -5,8 +5,8 @@ from __future__ import annotations
 import shutil
 from subprocess import CompletedProcess
 
-from tests.acceptance.harness import Root, Scene, Worker, until
-from tests.preloaded import run
+from harness.preloaded import run
+from harness.scene import Root, Scene, Worker, until
 
 PAGES = 30
 

@@ -16,79 +16,27 @@ from pathlib import Path
 
 import mcp
 import pytest
-from anyio.from_thread import start_blocking_portal
 
+from harness.mcp_session import TITLE, ToolError, open_session, page
+from harness.network.netns import new_namespace
+from harness.patience import TEST_TIMEOUT_S
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
+from harness.scene import Scene, command, until
+from harness.sites import open_site, redirect, reply
 from swarm.client import Client
 from swarm.crawling import start_crawl
 from swarm.mcp.arguments import read_arguments
-from swarm.mcp.paging import MAX_PART_BYTES, PagedText
+from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy
 from swarm.mcp.server import build_server
 from swarm.protocol.identity import is_locked
 from swarm.web.guard import Guard
 from swarm.wire import CrawlRules
-from tests.acceptance.harness import Scene, command, until
-from tests.acceptance.netns import new_namespace
-from tests.acceptance.test_paid import REWARD, paying_on
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.sites import open_site, redirect, reply
 
 pytestmark = pytest.mark.xdist_group("mcp")
 
 PUBLIC = "93.184.216.34"
-TITLE = {"title": "h1::text"}
-
-
-class ToolError(Exception):
-    pass
-
-
-def page(title, body="", *links):
-    anchors = "".join(f'<a href="{link}">link</a>' for link in links)
-    html = f"<html><body><main><h1>{title}</h1>{body}</main>{anchors}</body></html>"
-    return reply(html.encode(), headers={"Content-Type": "text/html; charset=utf-8"})
-
-
-class Session:
-    def __init__(self, portal, client):
-        self._portal, self._client = portal, client
-        self.progress = []
-
-    def list_tools(self):
-        return {tool.name: tool for tool in self._portal.call(self._client.list_tools).tools}
-
-    def call(self, tool, **arguments):
-        return self.call_exactly(tool, {name.replace("_", "-"): value for name, value in arguments.items()})
-
-    def call_exactly(self, tool, arguments):
-        async def record(progress, total, message):
-            self.progress.append((progress, total))
-
-        result = self._portal.call(partial(self._client.call_tool, tool, arguments, progress_callback=record))
-        text = result.content[0].text
-        assert len(text.encode()) < 2 * MAX_PART_BYTES
-        if result.is_error:
-            raise ToolError(text)
-        assert json.loads(text) == result.structured_content
-        return result.structured_content
-
-    def read_parts(self, tool, **arguments):
-        parts = [self.call(tool, **arguments)]
-        while cursor := parts[-1]["next_cursor"]:
-            parts.append(self.call(tool, **arguments, cursor=cursor))
-        return parts
-
-    def crawl(self, *urls, **arguments):
-        job = self.call("start_job", urls=list(urls), **arguments)["job"]
-        until(lambda: self.call("get_status", job=job, wait=5)["done"], "the job")
-        return self.call("get_status", job=job), self.call("get_rows", job=job)["rows"]
-
-
-@contextlib.contextmanager
-def open_session(server):
-    with start_blocking_portal() as portal, portal.wrap_async_context_manager(mcp.Client(server)) as client:
-        yield Session(portal, client)
 
 
 def open_window(home):

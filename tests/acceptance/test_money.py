@@ -14,12 +14,12 @@ import attrs
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import Root, Scene, until
+from harness.services.hardhat import Chain, Hardhat, fresh_chain
 from rendezvous.chain.rpc import open_rpc
-from tests.acceptance.harness import Root, Scene, until
 from tests.acceptance.test_paid import read_page
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain
 
 pytestmark = pytest.mark.acceptance
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Scene, Worker, noop, until
-from tests.acceptance.network import Network
+from harness.exactly_once import assert_finished_once
+from harness.network.faults import Network
+from harness.scene import Scene, Worker, noop, until
 
 TASKS = 40
 

@@ -7,9 +7,9 @@ import re
 import shutil
 from pathlib import Path
 
-from tests.acceptance.harness import PROJECT, Scene
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import ReceivedRequest, open_site, reply
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene
+from harness.sites import ReceivedRequest, open_site, reply
 
 LOCAL = ("--allow-private", "on", "--p2p", "off")
 

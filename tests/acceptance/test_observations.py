@@ -5,13 +5,13 @@ import textwrap
 
 import pytest
 
+from harness.package_index import write_files
+from harness.scene import Scene
 from swarm.content.environment import Kind
 from swarm.pool.bundles import read_environment
 from swarm.wire import NewTask, Requires
-from tests.acceptance.harness import Scene
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import write_files
 
 pytestmark = pytest.mark.xdist_group("observations")  # so that the swarm is started only once
 

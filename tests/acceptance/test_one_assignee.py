@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from harness.exactly_once import assert_finished_once
+from harness.scene import Scene, until
 from tests.acceptance.by_hand import ScriptedWorker
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Scene, until
 from tests.acceptance.plugins import HELD, Hold, install
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import Root, Scene, Worker, noop, until
 from tests.acceptance.plugins import HELD, Hold, install
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
 
 #: Noop tasks make no requests, so the host need not exist.
 BUSY = "busy.invalid"

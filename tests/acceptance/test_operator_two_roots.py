@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene, noop
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, noop
+from harness.services.kubo import Kubo, running_kubo
+from harness.services.postgres import Postgres
+from harness.two_roots import second_root
 from tests.acceptance.test_operator import _root, _submit
-from tests.acceptance.test_two_roots import second_root
-from tests.kubo import Kubo, running_kubo
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.acceptance.harness import until
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from tests.acceptance.test_drop_ins import SWARM, install_packages
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
 
 METHODS = ["fork", "spawn", "forkserver"]
 

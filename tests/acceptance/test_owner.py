@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 import psutil
 import pytest
 
-from scripts.checks.lab_suite.code_lab import POOL, CodeLab
-from scripts.checks.lab_suite.owners import (
+from harness.lab_suite.code_lab import POOL, CodeLab
+from harness.lab_suite.owners import (
     MB,
     generate_text,
     has_guest,
@@ -20,11 +20,11 @@ from scripts.checks.lab_suite.owners import (
     measure_disk,
     start_importer,
 )
+from harness.package_index import IndexServer
+from harness.scene import Scene, command, run, until
 from swarm.protocol.identity import load_identity, lock_directory
 from swarm.worker.status import STATUS_FILE
-from tests.acceptance.harness import Scene, command, run, until
 from tests.acceptance.proxy import Proxy
-from tests.package_index import IndexServer
 
 pytestmark = pytest.mark.xdist_group("owner")  # so that the root is started only once
 

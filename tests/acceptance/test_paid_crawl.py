@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 
-from tests.acceptance.harness import Scene, until
-from tests.acceptance.test_paid import REWARD, paying_on
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.chain.hardhat import Hardhat
+from harness.patience import TEST_TIMEOUT_S
+from harness.payments import REWARD, paying_on
+from harness.scene import Scene, until
+from harness.services.hardhat import Hardhat
 
 
 def test_a_crawl_pays_for_its_pages_and_reports_stopping_at_its_budget(scene: Scene, hardhat: Hardhat) -> None:

@@ -12,19 +12,19 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness import paid_functions
+from harness.paid_functions import CHEAT_VARIABLE, fail, square, square_after_kill
+from harness.patience import TEST_TIMEOUT_S
+from harness.payments import REWARD, Paid, paying_on
+from harness.preloaded import run
+from harness.scene import PROJECT, Root, Scene, Worker, command, until
+from harness.services.hardhat import Hardhat
+from harness.vouchers import all_have
 from rendezvous.chain.escrow import TaskState
 from rendezvous.policy.spot_checks import MAX_WORKERS
 from swarm.client import Client
 from swarm.errors import TaskError
 from swarm.model import Settle
-from tests.acceptance import paid_functions
-from tests.acceptance.harness import PROJECT, Root, Scene, Worker, command, until
-from tests.acceptance.paid_functions import CHEAT_VARIABLE, fail, square, square_after_kill
-from tests.acceptance.test_channels import all_have
-from tests.acceptance.test_paid import REWARD, Paid, paying_on
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import Hardhat
 
 pytestmark = pytest.mark.acceptance
 

@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import AWAIT_WORKERS, Scene, noop, until
+from harness.payments import REWARD, Paid, paying_on
+from harness.scene import AWAIT_WORKERS, Scene, noop, until
+from harness.services.hardhat import ETHER, Hardhat
+from harness.vouchers import all_have, earned_wei, money
 from tests.acceptance.test_away import swarm_root
-from tests.acceptance.test_channels import all_have, earned_wei, money, settled_wei, submit
-from tests.acceptance.test_paid import REWARD, Paid, alerts, paying_on, settled
-from tests.rendezvous.chain.hardhat import ETHER, Hardhat
+from tests.acceptance.test_channels import settled_wei, submit
+from tests.acceptance.test_paid import alerts, settled
 
 TASKS = 4
 

@@ -12,12 +12,12 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.acceptance.harness import Scene, until
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
+from harness.terminal import Terminal
 from tests.acceptance.test_drop_ins import SWARM, Caller, install_packages
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
-from tests.terminal import Terminal
 
 pytestmark = pytest.mark.xdist_group("placement")  # so that the swarm is started only once
 

@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import MAIN, PROJECT, Scene, command, until
 from swarm.protocol.identity import is_locked
-from tests.acceptance.harness import MAIN, PROJECT, Scene, command, until
-from tests.patience import TEST_TIMEOUT_S
 
 
 def command_after(statement: str, program: str) -> list[str]:

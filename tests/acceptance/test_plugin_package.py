@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, command, until
-from tests.preloaded import run
-from tests.terminal import COLUMNS, Terminal, read_screen
+from harness.preloaded import run
+from harness.scene import PROJECT, command, until
+from harness.terminal import COLUMNS, Terminal, read_screen
 
 pytestmark = pytest.mark.xdist_group("plugin_package")
 

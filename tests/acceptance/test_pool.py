@@ -20,14 +20,14 @@ import numpy as np
 import pytest
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene, until
 from swarm.client import Client
 from swarm.content.call_text import format_call
 from swarm.crawler.outputs.car.writer import write_archive
 from swarm.errors import ApiError
 from swarm.protocol.identity import ETH_FILE
 from tests.acceptance import pool_tasks as tasks
-from tests.acceptance.harness import PROJECT, Scene, until
-from tests.patience import TEST_TIMEOUT_S
 
 EXAMPLE = PROJECT / "docs" / "examples" / "words.py"
 

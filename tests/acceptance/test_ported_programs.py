@@ -9,8 +9,8 @@ import zipapp
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.functions.launchers import EXIT_TIMEOUT_S
-from tests.patience import TEST_TIMEOUT_S
 
 STANDARD = "from concurrent.futures import ProcessPoolExecutor as Pool\n"
 SWARM = "from swarm import Pool\n"

@@ -6,11 +6,11 @@ import socket
 
 import pytest
 
-from tests.acceptance.harness import Scene, until
+from harness.package_index import IndexServer, list_files, write_files
+from harness.scene import Scene, until
+from harness.terminal import Terminal
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import IndexServer, list_files, write_files
-from tests.terminal import Terminal
 
 pytestmark = pytest.mark.xdist_group("preparations")  # so that the root is started only once
 

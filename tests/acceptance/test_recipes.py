@@ -11,11 +11,11 @@ from pathlib import Path
 import duckdb
 import pytest
 
+from harness.recipes import BOOKS, ITEMS, ORDERS, PASSWORD, QUOTES, build_site, read_recipes, read_rows
+from harness.scene import Scene
+from harness.sites import open_site
 from swarm.cli.base import run
 from swarm.cli.commands import cli
-from tests.acceptance.harness import Scene
-from tests.recipes import BOOKS, ITEMS, ORDERS, PASSWORD, QUOTES, build_site, read_recipes, read_rows
-from tests.sites import open_site
 
 pytestmark = pytest.mark.xdist_group("recipes")
 

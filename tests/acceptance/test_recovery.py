@@ -10,16 +10,16 @@ from typing import Any
 import attrs
 import pytest
 
+from harness.payments import BLOCK_MS, REWARD, Paid, paying_on
+from harness.preloaded import run
+from harness.scene import AWAIT_NOBODY, AWAIT_WORKERS, Root, Scene, Worker, noop, until
+from harness.services.hardhat import Hardhat
+from harness.services.kubo import running_kubo
+from harness.sites import Site, open_site, reply
+from harness.vouchers import earned_wei
 from rendezvous.chain.escrow import TaskState
 from rendezvous.policy.recovery import RecoveryWaits
-from tests.acceptance.harness import AWAIT_NOBODY, AWAIT_WORKERS, Root, Scene, Worker, noop, until
 from tests.acceptance.test_away import swarm_root
-from tests.acceptance.test_channels import earned_wei
-from tests.acceptance.test_paid import BLOCK_MS, REWARD, Paid, paying_on
-from tests.kubo import running_kubo
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import Hardhat
-from tests.sites import Site, open_site, reply
 
 PAGES = 40
 LOCAL = ("--p2p", "off", "--allow-private", "on")

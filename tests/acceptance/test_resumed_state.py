@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from harness.package_index import write_files
 from tests.acceptance.test_own_lane import User
-from tests.package_index import write_files
 
 LIBRARIES = {
     "site-packages/physics.py": """

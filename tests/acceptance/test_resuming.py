@@ -13,11 +13,11 @@ import sys
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, Scene, until
+from harness.package_index import write_files
+from harness.scene import PROJECT, Scene, until
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_files import read_files
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import write_files
 
 pytestmark = pytest.mark.xdist_group("resuming")  # so that the swarm is started only once
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
+from harness.free_port import free_port
+from harness.scene import Scene, noop, until
+from harness.services.nginx import is_listening, nginx_command
 from swarm.api.http import ApiHttp
 from swarm.api.peer_access import probe_websockets
 from swarm.client import Client
 from swarm.doctor.connectivity import check_connectivity
 from swarm.errors import ApiUnreachable
 from swarm.wire import NewTask
-from tests.acceptance.harness import Scene, noop, until
-from tests.free_port import free_port
-from tests.nginx import is_listening, nginx_command
 
 
 def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None:

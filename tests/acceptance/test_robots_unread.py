@@ -6,9 +6,9 @@ import contextlib
 import threading
 from functools import partial
 
-from tests.acceptance.harness import Scene, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import ReceivedRequest, open_site, reply
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
+from harness.sites import ReceivedRequest, open_site, reply
 
 GOOD = 9
 PAGES = 3

@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.acceptance.harness import AWAIT_NOBODY, Root, Scene, Worker, noop, until
+from harness.payments import REWARD, Paid, paying_on
+from harness.preloaded import run
+from harness.scene import AWAIT_NOBODY, Root, Scene, Worker, noop, until
+from harness.services.hardhat import Hardhat
+from harness.services.postgres import postgres_cluster, running_standby
 from tests.acceptance.test_away import swarm_root
-from tests.acceptance.test_paid import REWARD, Paid, paying_on
-from tests.postgres import postgres_cluster, running_standby
-from tests.preloaded import run
-from tests.rendezvous.chain.hardhat import Hardhat
 
 TASKS = 10
 LOCAL = ("--p2p", "off")

@@ -23,10 +23,10 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, ChildProcess, Root, Scene, command, until
+from harness.sites import Page, ReceivedRequest, open_site, redirect, reply
 from swarm.client import Client
-from tests.acceptance.harness import PROJECT, ChildProcess, Root, Scene, command, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import Page, ReceivedRequest, open_site, redirect, reply
 
 pytestmark = pytest.mark.xdist_group("runspider")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import csv
 import signal
 
-from tests.acceptance.harness import Scene, until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
 
 
 def test_scheduled_crawl_results_are_available_by_schedule_name(scene: Scene) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.acceptance.harness import Scene
-from tests.sites import ReceivedRequest, Site, open_site, reply
+from harness.scene import Scene
+from harness.sites import ReceivedRequest, Site, open_site, reply
 
 STORY = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
 TEA = f"""<!doctype html><title>Tea</title><main><h1>Sencha</h1><p>{STORY}</main><a href=/more>More</a>

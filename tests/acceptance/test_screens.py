@@ -5,14 +5,14 @@ import re
 
 import pytest
 
+from harness.scene import Scene, command
+from harness.terminal import COLUMNS, read_screen
 from rendezvous.cli import run as run_root
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.client import Client
 from swarm.wire import NewTask
-from tests.acceptance.harness import Scene, command
 from tests.command import CommandResult
-from tests.terminal import COLUMNS, read_screen
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("screens")]
 

@@ -19,6 +19,10 @@ import msgspec
 import pytest
 
 import swarm
+from harness.package_index import Index, list_files, write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run as run_command
+from harness.scene import PROJECT, Scene, until
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.locations import Location
@@ -28,11 +32,7 @@ from swarm.dropin.receiving.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask, Requires
-from tests.acceptance.harness import PROJECT, Scene, until
 from tests.acceptance.test_pool import failure, result
-from tests.package_index import Index, list_files, write_files
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run as run_command
 from tests.swarm.dropin.test_output import Terminal
 
 pytestmark = pytest.mark.xdist_group("sent_code")  # so that the swarm is started only once

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import httpx
 
-from tests.acceptance.harness import Scene, until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
+from harness.sites import open_site, redirect, reply
 from tests.signed import check_request
-from tests.sites import open_site, redirect, reply
 
 AGENT = "https://bots.example"
 #: The time within which a revoked key must expire, including from sites' caches.

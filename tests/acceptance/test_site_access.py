@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.acceptance.harness import Scene
-from tests.sites import ReceivedRequest, certificate, open_site, redirect, reply
+from harness.scene import Scene
+from harness.sites import ReceivedRequest, certificate, open_site, redirect, reply
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 

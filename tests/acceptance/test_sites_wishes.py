@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Root, Scene, Worker, until
-from tests.acceptance.test_two_roots import second_root
-from tests.kubo import Kubo, running_kubo
-from tests.postgres import Postgres
+from harness.exactly_once import assert_finished_once
+from harness.scene import Root, Scene, Worker, until
+from harness.services.kubo import Kubo, running_kubo
+from harness.services.postgres import Postgres
+from harness.two_roots import second_root
 
 CRAWL_DELAY_S = 2.0
 NAMES = ("alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi", "ivan", "judy")

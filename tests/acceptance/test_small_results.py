@@ -5,14 +5,14 @@ import contextlib
 import pytest
 
 from docs.examples.words import count_words
+from harness.scene import until
+from harness.services.kubo import running_kubo
+from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from swarm import Pool
 from swarm.client import Client
 from swarm.content.car import read_car
 from swarm.content.cid import raw_cid
-from tests.acceptance.harness import until
 from tests.acceptance.test_backup import swarm_root
-from tests.kubo import running_kubo
-from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 
 RECORD = b'{"result":25}\n'
 

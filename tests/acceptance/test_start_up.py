@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import PROJECT, Scene, until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene, until
 
 SLOW_MODULES = {
     *("alembic", "boto3", "eth_account", "jinja2", "libp2p", "psycopg", "pyarrow", "pydantic", "redis", "rich"),

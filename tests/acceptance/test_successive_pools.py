@@ -7,12 +7,12 @@ import textwrap
 import psutil
 import pytest
 
+from harness.package_index import list_files, write_files
+from harness.scene import Scene, until
 from swarm.functions.child import NICENESS
 from swarm.worker.code.process import MAX_PROCESSES
-from tests.acceptance.harness import Scene, until
 from tests.acceptance.test_drop_ins import SWARM, Caller
 from tests.acceptance.test_sent_code import Lab
-from tests.package_index import list_files, write_files
 
 pytestmark = pytest.mark.xdist_group("successive_pools")  # so that the swarm is started only once
 

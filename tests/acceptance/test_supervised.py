@@ -6,9 +6,9 @@ import socket
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from swarm.process.sd_notify import notify_ready
-from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
 
 
 def test_root_and_worker_notify_when_ready(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,12 +6,12 @@ import json
 from pathlib import Path
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import Root, Scene, until
+from harness.sites import open_site, reply
 from swarm.client import Client
 from swarm.wire.base import EXPOSURE_WARNING
-from tests.acceptance.harness import Root, Scene, until
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.sites import open_site, reply
 
 LOCAL = ("--allow-private", "on")
 COOKIE = ("--cookie", "sid=secret")

@@ -14,16 +14,17 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.exactly_once import assert_finished_once
+from harness.free_port import free_port
+from harness.preloaded import run
+from harness.scene import Root, Scene, Worker, noop, until
+from harness.services.kubo import Kubo, running_kubo
+from harness.services.postgres import Postgres, postgres_cluster
+from harness.sites import ReceivedRequest, open_site, reply
+from harness.two_roots import _share_swarm, second_root
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
-from tests.acceptance.exactly_once import assert_finished_once
-from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.submitter import Submitter
-from tests.free_port import free_port
-from tests.kubo import Kubo, running_kubo
-from tests.postgres import Postgres, postgres_cluster
-from tests.preloaded import run
-from tests.sites import ReceivedRequest, open_site, reply
 
 SUBMISSIONS, TASKS_PER_SUBMISSION = 40, 50
 TOTAL = SUBMISSIONS * TASKS_PER_SUBMISSION
@@ -41,16 +42,6 @@ def own_postgres() -> Iterator[Postgres]:
 def kubo(tmp_path: Path) -> Iterator[Kubo]:
     with running_kubo(tmp_path / "kubo") as daemon:
         yield daemon
-
-
-def second_root(scene: Scene, first: Root, *options: str) -> Root:
-    """Start another root of the same swarm in its own data directory."""
-    _share_swarm(first.data, scene.directory / "two-data")
-    return scene.root(*options, name="two")
-
-
-def _share_swarm(first: Path, second: Path) -> None:
-    run("swarm-root", "init", "--data", str(second), "--swarm-of", str(first)).check_returncode()
 
 
 def test_swarm_survives_loss_of_one_root(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:

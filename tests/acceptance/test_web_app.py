@@ -6,9 +6,9 @@ import sys
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, until
 from tests.acceptance import pool_tasks
-from tests.acceptance.harness import PROJECT, until
-from tests.patience import TEST_TIMEOUT_S
 
 
 @pytest.mark.long

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Root, Scene, command, noop, until
-from tests.preloaded import run
+from harness.preloaded import run
+from harness.scene import Root, Scene, command, noop, until
 
 pytestmark = pytest.mark.acceptance
 

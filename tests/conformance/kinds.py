@@ -11,7 +11,7 @@ from urllib.parse import parse_qsl
 
 import attrs
 
-from tests.conformance.kind_sites import MISSING, WORDS, Response, SiteModel, kind
+from harness.kind_sites import MISSING, WORDS, Response, SiteModel, kind
 
 # ── shops ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

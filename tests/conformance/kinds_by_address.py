@@ -6,7 +6,7 @@ from html import escape
 from itertools import product
 from urllib.parse import parse_qsl, quote
 
-from tests.conformance.kind_sites import MISSING, Response, SiteModel, kind, urlset
+from harness.kind_sites import MISSING, Response, SiteModel, kind, urlset
 
 # ── URL spellings ─────────────── ─────────────────────────────────────────────────────────────────────────────────
 

@@ -12,6 +12,7 @@ import attrs
 from msgspec.structs import replace
 from uuid_utils import uuid7
 
+from harness.ledger import ALICE, CID, World, facts, new_task
 from rendezvous.crawler.links import _build_follows
 from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
@@ -26,7 +27,6 @@ from swarm.crawler.reports.verdict import Verdict
 from swarm.executors.base import Capture, TaskFailed, Tools
 from swarm.model import Status
 from swarm.wire import ROWS_LOST, CrawlRules, FieldWarning, JobView, RequestOptions
-from tests.rendezvous.ledger_harness import ALICE, CID, World, facts, new_task
 from tests.swarm.crawler.executors.test_executors import Store
 
 ORIGIN = "https://site.test"

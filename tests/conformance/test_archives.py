@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.free_port import free_port
+from harness.services.kubo import running_kubo
 from swarm.cli.crawling.export_process import export
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from tests.conformance import test_repair, test_steps
 from tests.conformance.test_steps import last_job
-from tests.free_port import free_port
-from tests.kubo import running_kubo
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("archives")]
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Mapping
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, WaitTimeout
 from swarm.client import Client, Result
-from tests.acceptance.harness import Scene, WaitTimeout
 from tests.conformance.cases import Case, read_cases
 from tests.conformance.raw_site import open_hosts
-from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("conformance")]
 

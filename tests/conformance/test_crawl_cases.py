@@ -13,6 +13,10 @@ import attrs
 import httpx
 import pytest
 
+from harness.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run as run_command
+from harness.scene import Scene, command
 from swarm.cli.crawling.crawl_summary import print_crawl_summary
 from swarm.cli.crawling.link_graph import LinkGraph
 from swarm.cli.output import counts_text
@@ -26,11 +30,7 @@ from swarm.crawling import normalize_start_urls, start_crawl
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions
-from tests.acceptance.harness import Scene, command
-from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
-from tests.patience import TEST_TIMEOUT_S
 from tests.pdf_files import SCAN, build_pdf, show
-from tests.preloaded import run as run_command
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
 

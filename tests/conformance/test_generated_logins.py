@@ -16,6 +16,8 @@ import attrs
 import pytest
 from msgspec.structs import replace
 
+from harness.ledger import ALICE, CID, World, new_task
+from harness.sites import open_site, redirect, reply
 from rendezvous.ledger.crawler.logins import FinishLogin, LoginOrder, RequestSession
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.tasks.cookies import SaveCookies
@@ -34,8 +36,6 @@ from swarm.web.gate import OPEN
 from swarm.wire import REQUEST_DIGEST_KEY, Login, RequestOptions, encode
 from swarm.worker.cookies import SharedCookies
 from swarm.worker.login_watch import LoginWatch
-from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
-from tests.sites import open_site, redirect, reply
 from tests.swarm.crawler.access.login_sites import GUEST_PRICE, MEMBER_PRICE, NAME, PASSWORD, SECRET, html
 from tests.swarm.crawler.access.test_login import read_page
 from tests.swarm.crawler.executors.test_executors import Store

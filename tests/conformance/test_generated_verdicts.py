@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
+from harness.ledger import World
 from swarm.crawler.parsing.parser import open_parser
 from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
-from tests.rendezvous.ledger_harness import World
 
 SEEDS = int(os.environ.get("VERDICT_SEEDS", "16"))
 PRODUCT_PATHS = ("/p/{}", "/shop/tea-{}.html", "/item?id={}", "/green-tea-{}")

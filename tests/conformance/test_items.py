@@ -11,10 +11,10 @@ from urllib.parse import quote, unquote
 
 import pytest
 
+from harness.kind_sites import MISSING, WORDS, urlset
+from harness.preloaded import run as run_command
 from swarm.crawler.outputs.saving import default_rows, save
-from tests.conformance.kind_sites import MISSING, WORDS, urlset
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
-from tests.preloaded import run as run_command
 
 __all__ = ["crawl", "site", "swarm"]
 

@@ -12,12 +12,12 @@ from importlib import import_module
 import attrs
 import pytest
 
+from harness.kind_sites import KINDS, SiteModel, open_sites
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, WaitTimeout
 from swarm.client import Client
 from swarm.crawling import normalize_start_urls, start_crawl
 from swarm.wire import CrawlRules
-from tests.acceptance.harness import Scene, WaitTimeout
-from tests.conformance.kind_sites import KINDS, SiteModel, open_sites
-from tests.patience import TEST_TIMEOUT_S
 
 for module in ("kinds", "kinds_by_address"):
     import_module(f"tests.conformance.{module}")  # adds its kinds

@@ -7,13 +7,13 @@ from contextlib import closing
 
 import pytest
 
+from harness.kind_sites import WORDS
+from harness.preloaded import run as run_command
 from rendezvous.crawler.links import LINK_BATCH_SIZE
 from swarm.cli.results.export import write_job
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.outputs.target import read_target
-from tests.conformance.kind_sites import WORDS
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
-from tests.preloaded import run as run_command
 
 __all__ = ["crawl", "site", "swarm"]
 

@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
+from harness.ledger import World
 from swarm.crawler.parsing.parser import open_parser
 from tests.conformance.paginated import API, LIST, ORIGIN, Crawler, Reply, items, listing
-from tests.rendezvous.ledger_harness import World
 
 ALL = [*range(15)]
 PAGE = {"next_param": {"page": "+1"}}

@@ -7,15 +7,15 @@ import msgspec
 import pytest
 from warcio.archiveiterator import ArchiveIterator
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
+from harness.sites import open_site, reply
 from swarm import crawl
 from swarm.model import Status
 from swarm.wire import RequestOptions
-from tests.acceptance.harness import Scene, until
 from tests.acceptance.test_login import PASSWORD, Shop
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, reply
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("rendering")]
 

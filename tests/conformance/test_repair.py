@@ -10,9 +10,9 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
-from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("repair")]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.scene import Scene
+from harness.sites import head, open_site, redirect, reply
 from swarm import crawl
 from swarm.client import Client
-from tests.acceptance.harness import Scene
-from tests.sites import head, open_site, redirect, reply
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("row-links")]
 

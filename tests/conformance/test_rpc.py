@@ -22,12 +22,12 @@ from typing import Any, Final, Literal
 import msgspec
 import pytest
 
+from harness.sites import reply
 from rendezvous.chain import escrow
 from rendezvous.chain.rpc import open_rpc
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.chain_reader import open_chain_reader
 from swarm.eth.json_rpc import is_execution_error, is_rate_limited, least_tip_wei
-from tests.sites import reply
 
 RESPONSES: Final = Path(__file__).parent / "rpc"
 

@@ -6,10 +6,10 @@ from urllib.parse import quote
 import attrs
 import pytest
 
+from harness.ledger import World
 from swarm.crawler.parsing.parser import open_parser
 from swarm.wire import RequestOptions
 from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
-from tests.rendezvous.ledger_harness import World
 
 NOTICE = Reply("<h1>Too many requests</h1>")
 LOGIN_FORM = "<form><input type=password></form>"

@@ -11,6 +11,8 @@ from urllib.parse import parse_qsl
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from swarm import crawl
 from swarm.cli.base import run
 from swarm.cli.commands import cli
@@ -21,9 +23,7 @@ from swarm.errors import BadRun
 from swarm.outputs import save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.wire import CrawlRules, RequestOptions
-from tests.acceptance.harness import Scene
 from tests.command import CommandResult
-from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("steps")]
 

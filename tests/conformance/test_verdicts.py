@@ -12,6 +12,9 @@ import httpx
 import pytest
 from markupsafe import escape
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.scene import Scene, until
 from swarm import crawl
 from swarm.cli.crawling import crawl_summary
 from swarm.cli.crawling.export_process import export
@@ -23,10 +26,7 @@ from swarm.mcp.tools import Tools
 from swarm.outputs import read_verdict, save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.web.guard import Guard
-from tests.acceptance.harness import Scene, until
 from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
 
 # ruff: noqa: F811 -- the fixtures are imported
 

@@ -15,11 +15,11 @@ import attrs
 import pytest
 from hypothesis import settings
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.model import Role
 from swarm.wire import RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 HERE: Final = Path(__file__).parent
 

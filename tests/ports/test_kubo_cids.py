@@ -11,12 +11,12 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.kubo import Kubo, find_kubo, running_kubo
 from swarm.content import cid as cid_module
 from swarm.content.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_node, raw_cid
 from swarm.errors import ConfigurationError, IpfsUnreachable, MalformedInput
 from swarm.storage.ipfs import IpfsUploader
-from tests.kubo import Kubo, find_kubo, running_kubo
-from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = pytest.mark.xdist_group("kubo_cids")
 

@@ -17,6 +17,12 @@ import pytest
 from botocore.client import BaseClient
 from botocore.errorfactory import ClientExceptionsFactory
 
+from harness.api import running_api
+from harness.preloaded import run
+from harness.scene import Scene
+from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
+from harness.sites import open_site, reply
+from harness.two_roots import second_root
 from rendezvous.directory import open_directory
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.db.engine import open_engine
@@ -31,14 +37,8 @@ from swarm.storage.blocks import ABANDONED_AFTER_S, INDEX_FILE, BlockStore, File
 from swarm.storage.index_file import IndexFile
 from swarm.storage.pack_index import PackIndex
 from swarm.storage.packs import PackDirectory, Packs, Span
-from tests.acceptance.harness import Scene
 from tests.acceptance.proxy import Proxy, Verdict
-from tests.acceptance.test_two_roots import second_root
-from tests.preloaded import run
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.store.test_cleanup import delete, run_job, wait_for
-from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
-from tests.sites import open_site, reply
 
 pytestmark = pytest.mark.xdist_group("seaweedfs")
 

@@ -12,14 +12,14 @@ import attrs
 import msgspec
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Root, Scene
+from harness.services.redis_server import RedisServer, running_redis
 from swarm.errors import ConfigurationError, MalformedInput, QueueClosed
 from swarm.model import Refusal, RefusalCode
 from swarm.queue import Delivery, Queue, QueueStats, open_queue
 from swarm.queue.memory import MemoryQueue
 from swarm.wire import Dedupe, NewTask
-from tests.acceptance.harness import Root, Scene
-from tests.patience import TEST_TIMEOUT_S
-from tests.redis_server import RedisServer, running_redis
 
 #: The visibility timeout in tests that wait for it to expire. For a root, it is the initial lease duration.
 SHORT_S = 3.0

@@ -12,6 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, until
+from harness.services.redis_server import RedisServer, running_redis
+from harness.sites import certificate
+from harness.tied import tied
 from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.model import RefusalCode
 from swarm.process.extras import install_hint
@@ -19,12 +25,6 @@ from swarm.queue import open_queue
 from swarm.queue.redis_link import read_redis_url
 from swarm.queue.redis_queue import RedisQueue
 from swarm.wire import Dedupe, NewTask
-from tests.acceptance.harness import PROJECT, until
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
-from tests.redis_server import RedisServer, running_redis
-from tests.sites import certificate
-from tests.tied import tied
 
 _numbers = itertools.count(1)
 

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from harness.services.redis_server import RedisServer, running_redis
 from swarm.queue import Delivery, Queue, open_queue
 from swarm.queue.memory import MemoryQueue
 from swarm.wire import Dedupe, NewTask
-from tests.redis_server import RedisServer, running_redis
 
 _numbers = itertools.count(1)
 

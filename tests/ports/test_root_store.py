@@ -12,15 +12,15 @@ import attrs
 import pytest
 import pytest_asyncio
 
+from harness.free_port import free_port
+from harness.services.kubo import Kubo, running_kubo
+from harness.sites import open_site, reply
 from rendezvous.store import DirectoryStore, RootStore, open_kubo_store, open_store
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.content.frames import compress
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput, StoreFull
 from swarm.storage.blocks import BlockStore
-from tests.free_port import free_port
-from tests.kubo import Kubo, running_kubo
 from tests.packs import corrupt_block
-from tests.sites import open_site, reply
 
 pytestmark = pytest.mark.asyncio
 

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
+from harness.free_port import free_port
+from harness.services.redis_server import RedisServer, running_redis
 from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
 from swarm.queue.rate_limit import RedisRateLimiter, TokenRequest, open_rate_limiter
-from tests.free_port import free_port
-from tests.redis_server import RedisServer, running_redis
 
 _numbers = itertools.count(1)
 #: The tolerance in tokens, since Redis reports time with microsecond precision.

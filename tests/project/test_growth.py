@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.tied import tied
 from scripts.checks.growth import Sample, find_superlinear, measure_storage, sample_process, trend
-from tests.tied import tied
 
 
 def make_samples(memory_mb: Callable[[int], float], *, count: int = 60) -> list[Sample]:

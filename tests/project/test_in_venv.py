@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
 
 ROOT = Path(__file__).parents[2]
 SCRIPTS = sorted(
@@ -31,7 +31,7 @@ for script in scripts:
             runpy.run_path(file, run_name="__main__")
     except SystemExit as exc:
         print(script, exc.code, output.getvalue().partition(" ")[0])
-    for name in [name for name in sys.modules if name.partition(".")[0] in ("scripts", "tests")]:
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("harness", "scripts", "tests")]:
         del sys.modules[name]
 """
 

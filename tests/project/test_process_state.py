@@ -9,8 +9,8 @@ import threading
 
 import pytest
 
+from harness.tied import tied
 from tests.process_state import Baseline
-from tests.tied import tied
 
 
 def test_a_leaked_socket_is_found_although_it_replaces_an_earlier_one() -> None:

@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import click
 import pytest
 
+from harness.preloaded import run
 from rendezvous.cli import cli as root_cli
 from rendezvous.settings import RootSettings
 from swarm.cli.commands import cli
 from swarm.cli.worker.program import worker
 from swarm.process.settings import declared
 from swarm.worker.settings import WorkerSettings
-from tests.preloaded import run
 
 PROGRAMS = {"swarm": cli, "swarm-root": root_cli, "swarm-worker": worker}
 DOZEN = 12

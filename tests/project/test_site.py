@@ -12,12 +12,12 @@ import attrs
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.tied import tied
 from swarm.crawler.extract.parse import extract
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.fetcher import FetchSettings, open_fetcher, trusted_cas
 from swarm.wire import RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
 
 ROOT = Path(__file__).parent.parent.parent
 ALICE = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from harness.api import ApiHarness, Caller, Worker
 from rendezvous.ledger.code_senders import AllowCode
 from swarm.content.call_reports import Raised, encode_report
 from swarm.content.calls import CODE_KIND, Call, SentCode
@@ -10,7 +11,6 @@ from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.wire import Hello
 from swarm.wire.workers import Resources
-from tests.rendezvous.api_harness import ApiHarness, Caller, Worker
 
 KIND = "fn.lab.fit"
 MARKUP = "<img src=x>\x1b[2J"

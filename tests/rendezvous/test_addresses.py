@@ -12,6 +12,8 @@ from typing import Any
 import aiohttp
 import pytest
 
+from harness.network.internet import UPLINK, Host, new_internet
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.sockets import add_public_address, claim_bind, list_peer_addresses
 from rendezvous.cli import run
 from rendezvous.directory import find_directory
@@ -21,8 +23,6 @@ from swarm.errors import ConfigurationError
 from swarm.net.bind import parse_bind
 from swarm.net.interfaces import OwnAddresses
 from swarm.protocol.signing import verify_settings
-from tests.acceptance.internet import UPLINK, Host, new_internet
-from tests.patience import TEST_TIMEOUT_S
 
 PORT = 8765
 

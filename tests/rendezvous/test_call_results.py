@@ -13,6 +13,7 @@ import psycopg
 import pytest
 from anyio.from_thread import start_blocking_portal
 
+from harness.api import ApiHarness, running_api
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.content.calls import Call
@@ -20,7 +21,6 @@ from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import Hello, encode
 from tests.command import CommandResult, Swarm
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 KIND = "fn.words.count"
 Finish = Callable[..., str]

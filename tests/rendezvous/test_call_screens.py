@@ -5,13 +5,13 @@ import sys
 import pytest
 from anyio.from_thread import start_blocking_portal
 
+from harness.api import running_api
+from harness.terminal import COLUMNS, read_screen
 from rendezvous.ledger.core_limits import SetCoreLimit
 from swarm.client import Client
 from swarm.wire import encode
 from swarm.wire.workers import FUNCTION_FAILS
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
-from tests.terminal import COLUMNS, read_screen
 
 SWARM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 ROOT = (sys.executable, "-c", "from rendezvous.cli import main; main()")

@@ -7,6 +7,9 @@ from functools import partial
 import msgspec
 import trio
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from swarm.client import Client
 from swarm.content.calls import Call, name_kind
 from swarm.protocol.identity import open_identity
@@ -14,9 +17,6 @@ from swarm.protocol.signing import parse_join_link
 from swarm.wire import NewTask
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
-from tests.acceptance.harness import until
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
 
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.sites import certificate, open_site, reply
+from harness.sites import certificate, open_site, reply
 
 PROGRAM = """
 import asyncio, sys

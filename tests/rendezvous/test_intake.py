@@ -14,6 +14,11 @@ from typing import Any
 import pytest
 from redis import Redis
 
+from harness.api import ApiHarness, running_api
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
+from harness.services.redis_server import RedisServer, running_redis
 from rendezvous.alerts.watch import INTAKE_DEAD, INTAKE_STALLED
 from rendezvous.api.metrics import Metrics
 from rendezvous.intake import open_intakes
@@ -24,11 +29,6 @@ from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.queue.open import open_redis_queue
 from swarm.queue.redis_link import read_redis_url
 from swarm.queue.redis_queue import RedisQueue
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
-from tests.preloaded import run
-from tests.redis_server import RedisServer, running_redis
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 _numbers = itertools.count(1)
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import trio
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client, Result
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -19,8 +21,6 @@ from swarm.executors.base import Execution, Tools
 from swarm.executors.families import Family
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 from swarm.wire import NewTask, TaskBody
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.test_tasks_without_urls import run_with_worker
 
 KIND = "fn.files"

@@ -21,6 +21,10 @@ import aiohttp
 import attrs
 import pytest
 
+from harness import preloaded
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.postgres import Postgres
 from rendezvous.directory import find_directory
 from rendezvous.settings import RootSettings
 from swarm.api.http import ApiHttp
@@ -29,10 +33,6 @@ from swarm.doctor.plan import plan
 from swarm.net.bind import Bind
 from swarm.protocol.signing import parse_join_link, verify_settings
 from swarm.queue.api_queue import open_api_queue
-from tests import preloaded
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres
 
 
 @attrs.frozen

@@ -11,6 +11,8 @@ import httpx
 import pytest
 import trio
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -21,8 +23,6 @@ from swarm.protocol.signing import parse_join_link
 from swarm.wire import Hello, NewTask, TaskBody, encode
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 
 class CountWords:

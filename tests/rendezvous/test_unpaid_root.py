@@ -10,10 +10,10 @@ from pathlib import Path
 import aiohttp
 from aiohttp.test_utils import TestServer
 
+from harness.ledger import ALICE, CID, NOOP, new_task
 from rendezvous.ledger.models.ops import Cancel, DoneItem, FailedItem, ProcessPoll, Submit
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
-from tests.rendezvous.ledger_harness import ALICE, CID, NOOP, new_task
 
 
 async def exercise_root(data: Path) -> None:

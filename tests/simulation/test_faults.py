@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
+from harness.simulation.lab import open_lab
+from harness.simulation.scenarios import new_database
 from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
-from tests.simulation.lab import open_lab
-from tests.simulation.scenarios import new_database
 
 DEFAULT = {"max_attempts": 3, "spec": {}}
 TWO_ATTEMPTS = {"max_attempts": 2, "spec": {"retries_errors": True}}

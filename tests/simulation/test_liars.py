@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.liars import Swarm
+from harness.simulation.liars import Swarm
 
 
 @pytest.mark.parametrize("settle", ["task", "channel"])

@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
+from harness.simulation.lab import open_lab
+from harness.simulation.scenarios import new_database
 from swarm.model import Transition
-from tests.simulation.lab import open_lab
-from tests.simulation.scenarios import new_database
 
 CALL_S = 600.0
 

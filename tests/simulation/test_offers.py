@@ -7,14 +7,14 @@ from collections import Counter
 import msgspec
 import pytest
 
+from harness.simulation.fleet import open_fleet
+from harness.simulation.scenarios import new_database
+from harness.simulation.sites import SimulatedSite
 from rendezvous.ledger.models.admin_ops import Pause, Resume
 from rendezvous.ledger.models.ops import SetHostPace
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.pauses import Scope
 from swarm.wire import Requires
-from tests.simulation.fleet import open_fleet
-from tests.simulation.scenarios import new_database
-from tests.simulation.sites import SimulatedSite
 
 HOSTS = [f"site-{number}.test" for number in range(20)]
 HOST = HOSTS[0]

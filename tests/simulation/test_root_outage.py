@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from harness.simulation.fleet import Fleet, open_fleet
+from harness.simulation.scenarios import new_database
+from harness.simulation.sites import SimulatedSite
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Transition
-from tests.simulation.fleet import Fleet, open_fleet
-from tests.simulation.scenarios import new_database
-from tests.simulation.sites import SimulatedSite
 
 HOUR_S = 3600.0
 #: Longer than the lease, so responses arrive after the leases have expired.

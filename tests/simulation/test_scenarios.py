@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.order import AGEING_S
-from swarm.wire import Requires
-from tests.simulation.fleet import open_fleet
-from tests.simulation.scenarios import (
+from harness.simulation.fleet import open_fleet
+from harness.simulation.scenarios import (
     NO_RATE_LIMIT,
     count_honest_completions,
     measure_contention,
@@ -17,7 +13,11 @@ from tests.simulation.scenarios import (
     new_database,
     run_storm,
 )
-from tests.simulation.sites import SimulatedSite
+from harness.simulation.sites import SimulatedSite
+from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.order import AGEING_S
+from swarm.wire import Requires
 
 SITE = SimulatedSite(name="site.test", latency_s=0.2)
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from harness.simulation.lab import open_lab
+from harness.simulation.scenarios import new_database
 from rendezvous.ledger.core_limits import SetCoreLimit
-from tests.simulation.lab import open_lab
-from tests.simulation.scenarios import new_database
 
 HALVES = {"alice": 0.5, "bob": 0.5}
 

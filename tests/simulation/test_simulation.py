@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.simulation.forecast import Forecast, Job
+from harness.simulation.invariants import InvariantError
+from harness.simulation.planted import Bug, plant
+from harness.simulation.simulation import Simulation, Size
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
-from tests.simulation.forecast import Forecast, Job
-from tests.simulation.invariants import InvariantError
-from tests.simulation.planted import Bug, plant
-from tests.simulation.simulation import Simulation, Size
 
 
 @pytest.fixture(scope="module")

@@ -14,6 +14,7 @@ import trio
 import trio_websocket
 from trio_websocket import ConnectionClosed
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.content.car import CAR_TYPE, is_car, read_car
 from swarm.errors import MalformedInput
 from swarm.model import Cid
@@ -21,7 +22,6 @@ from swarm.net.bind import Bind
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
-from tests.patience import TEST_TIMEOUT_S
 
 PollHandler = Callable[[PollRequest], PollResponse | PollRejected | bytes | None]
 

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.errors import ApiError, ApiUnreachable, ContentMismatch, MalformedInput
 from swarm.model import Status
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 from tests.fake_api import KEY, FakeApi, task_id
-from tests.patience import TEST_TIMEOUT_S
 
 BUSY = (503, {"code": "ledger_unavailable", "message": "the disk is full", "retry_after_s": 7.0})
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.harness import Scene
+from harness.scene import Scene
 from tests.upgrade.snapshot import Snapshot
 
 HERE = Path(__file__).parent

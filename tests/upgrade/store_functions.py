@@ -13,8 +13,8 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from tests.acceptance.harness import ChildProcess, Root, Scene, Worker, until
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import ChildProcess, Root, Scene, Worker, until
 from tests.upgrade import code_program, pool_program
 from tests.upgrade.store_crawls import delete_machine_files
 

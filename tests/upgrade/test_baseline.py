@@ -7,7 +7,7 @@ import tarfile
 from collections import Counter
 from pathlib import Path
 
-from tests.preloaded import run
+from harness.preloaded import run
 from tests.upgrade.store_baseline import CRAWL, PRICES, Shop
 from tests.upgrade.store_crawls import home_environment
 

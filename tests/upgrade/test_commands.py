@@ -23,11 +23,11 @@ from psycopg.rows import dict_row
 from warcio.archiveiterator import ArchiveIterator
 
 import swarm
+from harness.scene import Root, Scene, until
+from harness.services.postgres import find_binary
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.client import Client
-from tests.acceptance.harness import Root, Scene, until
-from tests.postgres import find_binary
 from tests.upgrade import store_commands as recorded
 from tests.upgrade.store_commands import PAGES, SITE, Command
 from tests.upgrade.store_crawls import ROOT_OPTIONS, WORKER_OPTIONS

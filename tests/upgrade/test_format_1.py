@@ -13,6 +13,9 @@ from alembic.autogenerate import compare_metadata
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy.engine import Engine
 
+from harness.preloaded import run
+from harness.scene import RootApi, Scene, noop, until
+from harness.services.postgres import Postgres, find_binary
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
@@ -20,9 +23,6 @@ from rendezvous.ledger.db.tables import metadata
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable
-from tests.acceptance.harness import RootApi, Scene, noop, until
-from tests.postgres import Postgres, find_binary
-from tests.preloaded import run
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime
 
 HERE = Path(__file__).parent

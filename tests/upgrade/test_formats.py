@@ -18,13 +18,13 @@ from typing import Any
 import pytest
 from eth_hash.auto import keccak
 
+from harness.preloaded import run
+from harness.scene import AWAIT_NOBODY, Root, Scene, until
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import IntentKind, TxState
-from tests.acceptance.harness import AWAIT_NOBODY, Root, Scene, until
-from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 

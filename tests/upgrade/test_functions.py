@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import AWAIT_NOBODY, Scene, until
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from swarm.client import Client
 from swarm.content.call_values import from_json
-from tests.acceptance.harness import AWAIT_NOBODY, Scene, until
-from tests.patience import TEST_TIMEOUT_S
 from tests.upgrade.pool_program import CALLS_BEFORE_STALL, LONG_TEXT, PRICES, TEXTS, VALUES
 from tests.upgrade.snapshot import without_new_fields
 from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS, find_job

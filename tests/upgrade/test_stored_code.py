@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from harness.scene import until
 from swarm.client import Client
 from swarm.content.manifest import decode_manifest
 from swarm.content.serialization.codec import Codec
-from tests.acceptance.harness import until
 from tests.upgrade.code_program import CALLS_BEFORE_STALL, SHAPES, TEAS
 from tests.upgrade.store_functions import CODE_PROGRAM, WORKER_OPTIONS, find_job
 from tests.upgrade.test_functions import (

@@ -16,11 +16,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.lab_hosts import Lab, open_lab
+from harness.lab_hosts.caller import Caller, open_caller
 from scripts.bench.calling import run_on_host
 from scripts.bench.calling.systems import ISOLATED, PACKAGES, PROGRAMS
 from scripts.bench.environments import install_package
-from tests.acceptance.lab_hosts import Lab, open_lab
-from tests.acceptance.lab_hosts.caller import Caller, open_caller
 
 HOST = "lab1"
 ADDED_HOST = "added"

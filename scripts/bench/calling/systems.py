@@ -13,10 +13,10 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
+from harness.free_port import free_port
+from harness.scene import Scene
+from harness.scene import command as build_command
 from scripts.bench.environments import CACHE, install_package
-from tests.acceptance.harness import Scene
-from tests.acceptance.harness import command as build_command
-from tests.free_port import free_port
 
 PACKAGES = {"celery": "celery[redis]==5.7.0", "dask": "dask[distributed]==2026.11.0", "ray": "ray==2.61.0"}
 PROGRAMS = Path(__file__).parent

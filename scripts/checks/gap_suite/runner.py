@@ -16,11 +16,11 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
+from harness.lab_hosts import Lab, open_lab
+from harness.tied import tied
 from scripts.checks.gap_suite.servers import receive_posts
 from scripts.checks.gap_suite.suites import Configuration, Mode, Outcome
 from scripts.dev.in_venv import ROOT
-from tests.acceptance.lab_hosts import Lab, open_lab
-from tests.tied import tied
 
 _HERE = Path(__file__).parent
 _PROGRAMS = _HERE / "programs"

@@ -7,12 +7,12 @@ import shutil
 import time
 from typing import Final
 
+from harness.scene import RootApi, WaitTimeout, noop
 from scripts.checks.geth_suite.costs import REWARD_WEI
 from scripts.checks.geth_suite.node import ETHER, GWEI
 from scripts.checks.geth_suite.paid_swarm import PaidSwarm, crawl_shop
 from scripts.checks.geth_suite.proxy import Sent
 from swarm.eth.amounts import format_eth
-from tests.acceptance.harness import RootApi, WaitTimeout, noop
 
 UNLIMITED_RATE: Final = ("--host-rate", "0")
 BATCH_TASKS: Final = 500

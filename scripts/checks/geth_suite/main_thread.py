@@ -1,4 +1,4 @@
-"""Calls from the scenarios' threads to the main thread, which alone may start programs (see ``tests/tied.py``)."""
+"""Calls from the scenarios' threads to the main thread, which alone may start programs (see ``harness/tied.py``)."""
 
 from __future__ import annotations
 

@@ -15,10 +15,10 @@ from eth_account import Account
 from eth_account.signers.local import LocalAccount
 from eth_utils.address import to_checksum_address
 
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene, until
 from rendezvous.chain.escrow import deploy_data
-from tests.acceptance.harness import Scene, until
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
 
 GWEI: Final = 10**9
 ETHER: Final = 10**18

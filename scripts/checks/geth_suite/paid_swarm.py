@@ -10,15 +10,15 @@ from typing import Any, Final, TypeVar
 import attrs
 from eth_account import Account
 
+from harness.preloaded import run
+from harness.scene import Root, Scene, WaitTimeout, Worker, noop, until
+from harness.sites import Page, open_site, reply
 from rendezvous.chain import escrow
 from scripts.checks.geth_suite.node import Geth
 from scripts.checks.geth_suite.proxy import Proxy
 from swarm.eth import calldata
 from swarm.eth.amounts import format_eth
 from swarm.eth.vouchers import Channel
-from tests.acceptance.harness import Root, Scene, WaitTimeout, Worker, noop, until
-from tests.preloaded import run
-from tests.sites import Page, open_site, reply
 
 T = TypeVar("T")
 

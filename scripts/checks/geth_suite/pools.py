@@ -6,21 +6,21 @@ import sys
 import time
 from typing import Final
 
+from harness import paid_functions
+from harness.preloaded import run
+from harness.scene import PROJECT, ChildProcess, Worker
 from scripts.checks.geth_suite import main_thread
 from scripts.checks.geth_suite.faults import FINAL_S
 from scripts.checks.geth_suite.node import ETHER, GWEI
 from scripts.checks.geth_suite.paid_swarm import CRAWL_TIMEOUT_S, TIMEOUT_S, PaidSwarm, crawl_shop
 from swarm.eth.amounts import format_eth
-from tests.acceptance import paid_functions
-from tests.acceptance.harness import PROJECT, ChildProcess, Worker
-from tests.preloaded import run
 
 REWARD_WEI: Final = ETHER // 1000
 _ENVIRONMENT: Final = {"PYTHONPATH": str(PROJECT)}
 _PROGRAM: Final = """
 import logging
 import swarm
-from tests.acceptance.paid_functions import square
+from harness.paid_functions import square
 
 logging.basicConfig()
 with swarm.Pool({arguments}) as pool:

@@ -10,9 +10,9 @@ from typing import Any, Final
 import attrs
 import rlp
 
+from harness.sites import ReceivedRequest, reply
 from scripts.checks.geth_suite.node import GWEI, Geth
 from swarm.eth.abi import keccak
-from tests.sites import ReceivedRequest, reply
 
 #: The tip that is usual on Base.
 TIP_WEI: Final = GWEI // 1000

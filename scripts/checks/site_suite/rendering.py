@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.acceptance.harness import Scene, Worker
+from harness.scene import Scene, Worker
 
 from .script_apps import App, RunningApp
 

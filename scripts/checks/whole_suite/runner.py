@@ -18,10 +18,10 @@ from typing import NamedTuple
 import psutil
 from uv import find_uv_bin
 
+from harness.lab_hosts import Lab
+from harness.tied import tied
 from scripts.checks.gap_suite.runner import SWARM, clear_home, digest_files, list_files, list_variables
 from scripts.checks.whole_suite.catalog import PACKAGES, Program
-from tests.acceptance.lab_hosts import Lab
-from tests.tied import tied
 
 _HERE = Path(__file__).parent
 _HUB_EXIT_S = 20

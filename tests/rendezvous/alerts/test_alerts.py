@@ -19,6 +19,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from structlog.testing import capture_logs
 
+from harness.api import ApiHarness, Worker, full_disk, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts import Alert, Alerts
 from rendezvous.alerts import watch as watch_module
 from rendezvous.alerts.watch import (
@@ -36,8 +38,6 @@ from rendezvous.settings import RootSettings
 from rendezvous.wiring import webhook_of
 from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, StoreFull
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Worker, full_disk, running_api
 
 SECRET = b"a secret of the tests"
 

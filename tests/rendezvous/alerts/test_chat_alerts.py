@@ -17,11 +17,11 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts import Alert
 from rendezvous.alerts.webhook import Webhook
 from rendezvous.cli import run
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 MARKUP = "<!channel> <@U123> <https://x.example|click> @everyone @here ``` **bold** [a](https://x.example) &lt;"
 

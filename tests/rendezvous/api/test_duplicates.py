@@ -7,10 +7,10 @@ from pathlib import Path
 import attrs
 import pytest
 
+from harness.api import running_api
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.fleet.duplicates import CONFLICT_TTL_S, RETRY_AFTER_S, Copies
 from tests.rendezvous.api.dispatch.test_session import open_session
-from tests.rendezvous.api_harness import running_api
 
 
 def replay(polls: str) -> Copies:

@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
+from harness.api import HELLO, ApiHarness, Caller, Reply, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.models.admin_ops import SetAntiAffinity
 from rendezvous.ledger.models.ops import HoldHost, SetHostPace
 from rendezvous.policy import affinity, quarantine
 from rendezvous.policy.hours import Hours, parse_hours
 from swarm.wire import Hello, NewTask
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Reply, Worker, running_api
 
 HOST = "site.example"
 

@@ -11,16 +11,16 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from harness.api import ApiHarness, running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from rendezvous.fleet.load import STUCK_S, WINDOW_S, LoadMeter
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.load import MAX_IN_PROGRESS, MAX_REPORT_AFTER_S
 from rendezvous.policy.pauses import Scope
 from swarm.wire import Requires
-from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_session import open_session
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
 class Clock:

@@ -12,11 +12,11 @@ import pytest
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as openmetrics
 from prometheus_client.parser import text_string_to_metric_families as families
 
+from harness.api import ApiHarness, Worker, running_api
 from rendezvous.api.metrics import METRICS, Metrics
 from rendezvous.api.metrics_server import serve_metrics
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.errors import ConfigurationError, LedgerUnavailable
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 #: Released metrics and their labels. Users' dashboards depend on them.
 RELEASED_METRICS = {

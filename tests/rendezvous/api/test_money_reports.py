@@ -9,11 +9,11 @@ import attrs
 import psycopg
 import pytest
 
+from harness.api import running_api
 from rendezvous.ledger.models.ops import Probe
 from rendezvous.money.tally import MAX_BACKLOG
 from swarm.errors import LedgerUnavailable
 from swarm.wire.payments import EarningsView, EthereumSettings
-from tests.rendezvous.api_harness import running_api
 
 PAYER, ALICE, BOB = ("0x" + digit * 40 for digit in "123")
 PAY = """

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import msgspec
 
+from harness import api as api_harness
+from harness.api import running_api
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.commands.last_start import save_options
 from swarm.doctor.directory import check_root, find_home
-from tests.rendezvous import api_harness
-from tests.rendezvous.api_harness import running_api
 
 HELLO = msgspec.to_builtins(api_harness.HELLO)
 FULL = {"code": "disk_full", "message": "/data: no space left on the disk", "hint": "free up space"}

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from harness.chain.failures import FlakyRpc
+from harness.chain.pay_world import PayWorld
+from harness.services.hardhat import Chain, Hardhat, fresh_chain, running_hardhat
 from rendezvous.chain.rpc import open_rpc
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain, running_hardhat
-from tests.rendezvous.chain.pay_world import PayWorld
 
 
 @pytest.fixture(scope="session")

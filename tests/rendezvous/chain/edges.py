@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from sqlalchemy import text
 
-from tests.rendezvous.chain.failures import SEND
-from tests.rendezvous.chain.hardhat import Chain
-from tests.rendezvous.chain.pay_world import PayWorld
+from harness.chain.failures import SEND
+from harness.chain.pay_world import PayWorld
+from harness.services.hardhat import Chain
 
 
 async def restart_root(world: PayWorld) -> None:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from harness.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
+from harness.ledger import new_task
+from harness.services.hardhat import Chain
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from swarm.model import Status
-from tests.rendezvous.chain.hardhat import Chain
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
-from tests.rendezvous.ledger_harness import new_task
 
 
 def spent(world: PayWorld) -> int:

@@ -11,6 +11,9 @@ import msgspec
 import pytest
 from sqlalchemy import text
 
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
+from harness.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger
+from harness.ledger import new_task, query_plans
 from rendezvous.chain.audit import (
     CHECKPOINT_DEPTH_BLOCKS,
     WINDOWS_PER_CHECKPOINT,
@@ -27,9 +30,6 @@ from rendezvous.money.ops import Intent, IntentKind, IntentState
 from swarm.errors import RpcError
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TaskId
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger
-from tests.rendezvous.ledger_harness import new_task, query_plans
 
 ROOT = address_of("root")
 

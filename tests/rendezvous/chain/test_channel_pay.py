@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
+from harness.services.hardhat import Chain, Hardhat
 from rendezvous.cli import run
 from rendezvous.money.ops import IntentKind, IntentState
 from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import redeem_data
-from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.chain.test_channels import covered, key_of, reverts_with, send, submit, voucher_of, work
 
 

@@ -9,6 +9,10 @@ from contextlib import contextmanager
 import pytest
 from eth_account import Account
 
+from harness.chain.failures import FlakyRpc
+from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
+from harness.ledger import new_task
+from harness.services.hardhat import ETHER, Chain
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Rpc
@@ -18,10 +22,6 @@ from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer
 from swarm.model import Settle, TaskId
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.hardhat import ETHER, Chain
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
-from tests.rendezvous.ledger_harness import new_task
 
 EXIT_DELAY_S = 3600
 

@@ -14,6 +14,9 @@ import httpx
 import pytest
 from eth_account import Account
 
+from harness.ledger import World
+from harness.services.hardhat import ETHER, Hardhat
+from harness.sites import ReceivedRequest, open_site, reply
 from rendezvous.chain.deploy import open_chain
 from rendezvous.chain.escrow import deploy_data
 from rendezvous.cli import run
@@ -26,9 +29,6 @@ from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, UnreachableError
 from swarm.net.bind import Bind
-from tests.rendezvous.chain.hardhat import ETHER, Hardhat
-from tests.rendezvous.ledger_harness import World
-from tests.sites import ReceivedRequest, open_site, reply
 
 Run = Callable[..., int]
 

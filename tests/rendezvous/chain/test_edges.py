@@ -12,6 +12,10 @@ from typing import Any
 
 import pytest
 
+from harness.chain.failures import SEND, FlakyRpc, Killed
+from harness.chain.pay_world import ALICE, BOB, FAST_RULES, REWARD, PayWorld, assert_reconciled
+from harness.ledger import new_task
+from harness.services.hardhat import ETHER, Chain, fresh_chain, running_hardhat
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.outbox import SenderLost
@@ -31,10 +35,6 @@ from swarm.eth import calldata
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Status, TaskId
 from tests.rendezvous.chain.edges import nonce, restart_root, send_foreign, transaction_states
-from tests.rendezvous.chain.failures import SEND, FlakyRpc, Killed
-from tests.rendezvous.chain.hardhat import ETHER, Chain, fresh_chain, running_hardhat
-from tests.rendezvous.chain.pay_world import ALICE, BOB, FAST_RULES, REWARD, PayWorld, assert_reconciled
-from tests.rendezvous.ledger_harness import new_task
 
 # ── crashes in each state ─────────────────────────────────────────────────────────────────────────────────────────
 

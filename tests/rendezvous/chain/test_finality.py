@@ -8,6 +8,9 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from harness.chain.failures import FlakyRpc
+from harness.chain.pay_world import REWARD, PayWorld, assert_reconciled
+from harness.services.hardhat import Chain
 from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.rpc import Call
@@ -15,9 +18,6 @@ from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.money.ops import ResumeSender
 from swarm.errors import RpcError
 from tests.rendezvous.chain.edges import nonce, send_foreign, transaction_states
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.hardhat import Chain
-from tests.rendezvous.chain.pay_world import REWARD, PayWorld, assert_reconciled
 
 # ── gaps ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -12,6 +12,11 @@ from types import SimpleNamespace
 import attrs
 import pytest
 
+from harness.chain.evm import Transaction
+from harness.chain.failures import FlakyRpc
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
+from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled, worker
+from harness.ledger import NOOP, new_task
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
@@ -26,11 +31,6 @@ from swarm.errors import RpcUnreachable
 from swarm.eth.amounts import parse_wei
 from swarm.formatting.durations import format_time
 from swarm.model import RefusalCode, Settle, Status
-from tests.rendezvous.chain.evm import Transaction
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, TIP, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled, worker
-from tests.rendezvous.ledger_harness import NOOP, new_task
 from tests.rendezvous.money.test_checked_calls import FACTS, KIND, report
 from tests.rendezvous.money.test_paid_refetches import report_page
 

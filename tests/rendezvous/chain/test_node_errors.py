@@ -10,16 +10,16 @@ from typing import Any
 
 import pytest
 
+from harness.chain.failures import FlakyRpc
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
+from harness.chain.pay_world import REWARD, PayWorld
+from harness.ledger import new_task
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.money.ops import IntentState
 from swarm.errors import RpcError
 from tests.rendezvous.chain.edges import transaction_states
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import REWARD, PayWorld
-from tests.rendezvous.ledger_harness import new_task
 
 INDEXING = RpcError(-32000, "transaction indexing is in progress")
 RATE_LIMITED = RpcError(429, "Your app has exceeded its compute units per second capacity.")

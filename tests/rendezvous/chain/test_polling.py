@@ -12,16 +12,16 @@ import attrs
 import pytest
 import pytest_asyncio
 
+from harness.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
+from harness.chain.pay_world import ALICE, REWARD, WorldLedger
+from harness.ledger import World
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.errors import ConfigurationError, RpcError
 from swarm.model import Settle
-from tests.rendezvous.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, WorldLedger
 from tests.rendezvous.chain.test_reconciler import ROOT, run_one, submit_one
-from tests.rendezvous.ledger_harness import World
 
 FINALITY_BLOCKS = 3
 

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from eth_abi.abi import decode, encode
 
+from harness.chain.failures import FlakyRpc
+from harness.services.hardhat import Chain
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.prices import ARBITRUM_ORACLE, OP_ORACLE, fetch_gas_price
 from rendezvous.chain.view import OutboxRules
 from swarm.errors import RpcError
 from swarm.eth.gas import GasPrice
-from tests.rendezvous.chain.failures import FlakyRpc
-from tests.rendezvous.chain.hardhat import Chain
 
 GWEI = 10**9
 

@@ -16,6 +16,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from eth_account import Account
 
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
+from harness.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
+from harness.ledger import NOOP, World, new_task
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.hardhat import Chain, Hardhat
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner, open_signer
 from rendezvous.chain.reconcile import ChainSettings, Reconciler, open_reconciler
@@ -29,11 +34,6 @@ from swarm.eth.json_rpc import redact_url
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Settle
 from swarm.wire import TaskView
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
-from tests.rendezvous.ledger_harness import NOOP, World, new_task
 
 ROOT = address_of("root")
 

@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from harness.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger, assert_reconciled
+from harness.ledger import new_task
+from harness.services.hardhat import Chain, Hardhat
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.recovery import MEMPOOL_WAIT_S, EventImporter, NonceChecker
 from rendezvous.chain.view import ChainAlertCode
@@ -16,10 +19,7 @@ from rendezvous.cli import run
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.policy.recovery import MAX_GRACE_S
-from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger, assert_reconciled
 from tests.rendezvous.chain.test_edges import send_foreign
-from tests.rendezvous.ledger_harness import new_task
 
 
 @pytest.fixture

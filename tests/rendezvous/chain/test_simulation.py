@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.rendezvous.chain.planted import Bug
-from tests.rendezvous.chain.restore_simulation import RestoreSimulation
-from tests.rendezvous.chain.simulation import Simulation
-from tests.rendezvous.chain.steady_simulation import SteadySimulation
+from harness.chain.planted import Bug
+from harness.chain.restore_simulation import RestoreSimulation
+from harness.chain.simulation import Simulation
+from harness.chain.steady_simulation import SteadySimulation
 
 #: An injected bug must be detected within this many seeds.
 MAX_SEEDS = 100

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
+from harness.ledger import new_task
+from harness.services.hardhat import Chain
 from rendezvous.chain.escrow import TaskState
 from rendezvous.money.ops import IntentState
 from swarm.model import Refusal, Status
-from tests.rendezvous.chain.hardhat import Chain
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
-from tests.rendezvous.ledger_harness import new_task
 
 
 async def test_completed_task_is_funded_and_paid(chain: Chain, world: PayWorld) -> None:

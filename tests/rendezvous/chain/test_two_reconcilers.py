@@ -8,6 +8,10 @@ from contextlib import AsyncExitStack
 
 import psycopg
 
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
+from harness.chain.pay_world import ALICE, REWARD
+from harness.ledger import NOOP, new_task
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.cluster.election import LeaderRole
@@ -15,10 +19,6 @@ from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, ProcessPoll, Submit
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.cid import raw_cid
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
-from tests.rendezvous.chain.pay_world import ALICE, REWARD
-from tests.rendezvous.ledger_harness import NOOP, new_task
 
 ROOT = address_of("root")
 #: The failover target.

@@ -13,17 +13,17 @@ import msgspec
 import pytest
 from eth_account import Account
 
+from harness.api import ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.hardhat import Chain, Hardhat
 from rendezvous.money.recovery.report import ResumePaidWork
 from swarm.content.cid import parse_cid
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
 from swarm.protocol.receipts import accepted_work, check_receipt
 from swarm.wire import Receipt
-from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.families.test_spot_checks import RIGHT, SCRAPER, SPEC, result, scraper
 from tests.rendezvous.api.requester.test_receipts import prove
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
-from tests.rendezvous.chain.hardhat import Chain, Hardhat
 from tests.rendezvous.chain.test_channels import key_of, send
 
 REWARD = 10**15

@@ -14,6 +14,8 @@ import trio
 from eth_account import Account as EthAccount
 from structlog.testing import capture_logs
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.hardhat import ETHER, Chain, Hardhat, fresh_chain
 from rendezvous.chain import escrow
 from rendezvous.chain.rpc import open_rpc
 from swarm.cli.worker.program import main
@@ -25,8 +27,6 @@ from swarm.worker.payments.channel_watch import check_channel, pause_s
 from swarm.worker.payments.credit_watch import read_rejected, watch_credit
 from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.chain.hardhat import ETHER, Chain, Hardhat, fresh_chain
 from tests.rendezvous.chain.test_channels import send
 
 LOCKED = 10**16

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from harness.ledger import ALICE, BOB, World, new_task
+from harness.scene import command
+from harness.terminal import COLUMNS, read_screen
 from rendezvous.cli import run
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, IntentKind, SeeChannels
 from swarm.content.cid import raw_cid
 from swarm.model import Settle, Status
-from tests.acceptance.harness import command
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
-from tests.terminal import COLUMNS, read_screen
 
 REWARD = 10**15
 KEY = b"\x07" * 32

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.free_port import free_port
 from swarm.client import Client
 from swarm.protocol.signing import peer_id_from_seed
 from tests.fake_api import FakeApi
-from tests.free_port import free_port
 from tests.rendezvous.test_root import certificate, root, run
 
 UNKNOWN_TASK = "0" * 36

@@ -7,11 +7,11 @@ from typing import Any
 
 import msgspec
 
+from harness.api import HELLO, ApiHarness, Caller, Worker, running_api
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.wire import REQUESTS_LABEL, encode
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Worker, running_api
 
 URL = "http://shop.example/"
 CRAWLER = msgspec.structs.replace(HELLO, kinds={"crawl-page": "1"}, labels=(REQUESTS_LABEL,))

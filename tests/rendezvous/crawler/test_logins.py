@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
+from harness.sites import open_site, reply
 from rendezvous.crawler.logins import Logins
 from rendezvous.ledger.crawler.logins import FinishLogin, LoginOrder, PaceLogin
 from swarm.web.access import SiteAccess
 from swarm.web.agent import trusted_cas
 from swarm.web.guard import Guard
 from swarm.wire import Login, RequestOptions, RobotsAnswer
-from tests.sites import open_site, reply
 
 
 class Robots:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from harness.sites import open_site, reply
 from rendezvous.crawler.preview import Preview, Previews
-from tests.sites import open_site, reply
 
 PAGES = {
     "/robots.txt": reply(b"User-agent: *\nDisallow: /private"),

@@ -17,24 +17,15 @@ import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
+from harness.api import ApiHarness, Caller, running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.browser import FLAGS
 
 T = TypeVar("T")
 
 #: Generous, but shorter than the test timeout, so that a failure names the missing element.
 ELEMENT_TIMEOUT_MS = 45_000.0
 expect.set_options(timeout=ELEMENT_TIMEOUT_MS)
-
-#: Keep Chromium from making network requests of its own.
-FLAGS = (
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-)
 
 
 SIZES = ((390, 844), (1280, 800))

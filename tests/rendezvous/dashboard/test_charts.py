@@ -7,13 +7,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.api import running_api
 from rendezvous.api.throughput import ThroughputMeter
 from rendezvous.dashboard.charts import RateChart, Rates, build_job_chart, build_swarm_chart, measure_rates
 from rendezvous.dashboard.rendering import format_rate
 from rendezvous.ledger.models.admin_ops import FailByHand
 from rendezvous.ledger.readers.activity import Finished
 from swarm.formatting.forecast import Sample
-from tests.rendezvous.api_harness import running_api
 
 
 def run_steadily(since: int, until: int) -> ThroughputMeter:

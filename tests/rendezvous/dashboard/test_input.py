@@ -10,9 +10,9 @@ import aiohttp
 import pytest
 from yarl import URL
 
+from harness.api import running_api
 from rendezvous.dashboard.failures import EXPLANATIONS
 from swarm.model import Reason
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
 
 

@@ -12,10 +12,10 @@ import attrs
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
+from harness.sites import ReceivedRequest, Site, open_site, reply
 from tests.rendezvous.dashboard.conftest import ELEMENT_TIMEOUT_MS, accessibility_problems
-from tests.sites import ReceivedRequest, Site, open_site, reply
 
 pytestmark = pytest.mark.xdist_group("dashboard")
 

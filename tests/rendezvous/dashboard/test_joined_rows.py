@@ -1,7 +1,7 @@
 """The dashboard's rows of a crawl with detail pages."""
 
+from harness.api import running_api
 from rendezvous.dashboard.stored_rows import read_rows
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_stored_rows import complete_task
 
 

@@ -16,6 +16,7 @@ from aiohttp.test_utils import TestServer
 from structlog.testing import capture_logs
 from yarl import URL
 
+from harness.api import ApiHarness, running_api
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.http.auth import digest_of
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
@@ -25,7 +26,6 @@ from rendezvous.dashboard.login import LOGIN_TTL_S, Logins
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from rendezvous.dashboard.routes import PAGES
 from rendezvous.ledger.models.admin_ops import Revoke
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
 async def log_in(stage: ApiHarness, key: str | None, **headers: str) -> aiohttp.ClientSession:

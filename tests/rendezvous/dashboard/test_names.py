@@ -9,10 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.api import HELLO, running_api
 from rendezvous.dashboard.names import WorkerNames
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
-from tests.rendezvous.api_harness import HELLO, running_api
 from tests.rendezvous.dashboard.test_login import log_in
 
 NAMED, SHARED, UNNAMED, PAYER = (f"0x{digit * 40}" for digit in "abcd")

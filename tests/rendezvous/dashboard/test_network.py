@@ -10,6 +10,8 @@ import msgspec
 import pytest
 from playwright.sync_api import Page, expect
 
+from harness.api import HELLO, Worker
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.fleet.worker import NetworkStatus
 from rendezvous.fleet.worker import Worker as FleetWorker
 from rendezvous.ledger.models.base import WorkerRef
@@ -17,8 +19,6 @@ from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.protocol.poll import Stats
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, Arrivals
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, Worker
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 

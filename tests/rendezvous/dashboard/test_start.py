@@ -12,13 +12,13 @@ import lxml.html
 import msgspec
 import pytest
 
+from harness.api import running_api
+from harness.sites import open_site, reply
 from rendezvous.dashboard.start import CrawlForm, _parse_form
 from swarm.crawler.jobs.crawls import build_submission, read_values, submission_of
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.wire import CrawlRules
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
-from tests.sites import open_site, reply
 
 FIELDS = {"name-0": "title", "selector-0": "h1::text"}
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from harness.api import ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.dashboard.stored_rows import RowCursor, read_rows, write_rows
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 
 async def complete_task(stage: ApiHarness, worker: Worker, *rows: dict[str, Any], is_lost: bool = False) -> None:

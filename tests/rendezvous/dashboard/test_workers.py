@@ -10,8 +10,8 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 from playwright.sync_api import Page, expect
 
+from harness.api import HELLO, running_api
 from swarm.protocol.signing import parse_join_link
-from tests.rendezvous.api_harness import HELLO, running_api
 from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 pytestmark = pytest.mark.xdist_group("dashboard")

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, facts, new_task
 from rendezvous.ledger.models.admin_ops import (
     ApproveVersion,
     FailByHand,
@@ -22,7 +23,6 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.retry import RetryRules
 from swarm.model import Refusal, RefusalCode, Status, TaskId
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, NOOP, World, check_consistency, facts, new_task
 
 OTHER = "other.test"
 

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
+from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.cli import run
 from rendezvous.directory import open_directory
 from rendezvous.ledger.backup import COUNTER_GAP
@@ -21,7 +22,6 @@ from rendezvous.money.ops import ClaimSender
 from rendezvous.money.recovery.report import ResumePaidWork
 from rendezvous.policy.recovery import MAX_GRACE_S
 from swarm.model import Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 
 
 @pytest.fixture

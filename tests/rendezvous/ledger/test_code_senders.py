@@ -3,6 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
+from harness.ledger import (
+    ALICE,
+    BOB,
+    CID,
+    OTHER_CID,
+    UNDO_AFTER_0050,
+    World,
+    check_consistency,
+    facts,
+    new_task,
+)
 from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.code_senders import AllowCode, DenyCode
 from rendezvous.ledger.db.engine import open_engine
@@ -14,17 +25,6 @@ from swarm.content.manifest import ContentRef
 from swarm.model import RefusalCode, Role, Status
 from swarm.wire.tasks import NO_HOST
 from tests.rendezvous.ledger.jobs.test_deletion import delete, purge
-from tests.rendezvous.ledger_harness import (
-    ALICE,
-    BOB,
-    CID,
-    OTHER_CID,
-    UNDO_AFTER_0050,
-    World,
-    check_consistency,
-    facts,
-    new_task,
-)
 
 ANY_SENDER = facts(kinds=frozenset({CODE_KIND, "fn.words.count"}))
 ALLOW = AllowCode(owner="owner", who="operator")

@@ -13,6 +13,9 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
+from harness.services.postgres import Postgres
+from harness.tied import tied
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed
@@ -23,9 +26,6 @@ from rendezvous.ledger.models.ops import LeaseRef, Probe, ProcessPoll, Submit
 from rendezvous.ledger.state.transaction import COMPLETE
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Role, Status
-from tests.postgres import Postgres
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
-from tests.tied import tied
 
 
 @pytest.fixture
@@ -94,8 +94,8 @@ def test_crash_keeps_committed_work_and_discards_open_transaction(world: World) 
 
 _RUN_TASKS_FOREVER = """
 import sys
-from tests.postgres import Postgres
-from tests.rendezvous.ledger_harness import ALICE, World
+from harness.services.postgres import Postgres
+from harness.ledger import ALICE, World
 
 world = World(sys.argv[1])
 while True:

@@ -18,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from harness.ledger import START, World, check_consistency, new_task
 from rendezvous.ledger.models.admin_ops import FailByHand, Quarantine, RevokeLeases
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
@@ -26,7 +27,6 @@ from rendezvous.policy.retry import RetryRules
 from swarm.content.cid import raw_cid
 from swarm.model import Refusal, RefusalCode, Status, Transition
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import START, World, check_consistency, new_task
 
 RUN: Final = json.loads((Path(__file__).parents[2] / "vectors" / "fleet.json").read_text())
 HOST: Final = "target.test"

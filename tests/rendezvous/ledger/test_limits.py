@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from harness.ledger import ALICE, BOB, NOOP, START, World, check_consistency, new_task
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.quarantine import MAX_BLOCKING_HOSTS
 from swarm.model import Status
-from tests.rendezvous.ledger_harness import ALICE, BOB, NOOP, START, World, check_consistency, new_task
 
 
 @pytest.fixture

@@ -13,6 +13,8 @@ import pytest
 import uuid_utils
 from structlog.testing import capture_logs
 
+from harness.ledger import ALICE, CID, FAST, NOOP, World, new_task
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger import admin
 from rendezvous.ledger.ledger import Ledger, LedgerClock, open_ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -31,8 +33,6 @@ from rendezvous.ledger.models.ops import (
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status, Transition
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.ledger_harness import ALICE, CID, FAST, NOOP, World, new_task
 
 
 class Clock:

@@ -8,12 +8,12 @@ from itertools import pairwise
 
 import pytest
 
+from harness.ledger import ALICE, START, World, new_task
 from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.ledger.sampler import sample_progress
 from swarm.formatting.forecast import Forecast, Sample
 from tests.rendezvous.ledger.cluster.test_cluster import opened, submission, until
-from tests.rendezvous.ledger_harness import ALICE, START, World, new_task
 
 JOB = "019505f5-5c00-7000-8000-000000000000"
 STEP_S = 10.0

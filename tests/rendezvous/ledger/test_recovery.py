@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 from rendezvous.api.requester.tasks import _explain
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.crawler.frontier.deduplication import key_of
@@ -27,7 +28,6 @@ from rendezvous.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire import CrawlRules
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 REWARD = 10**15

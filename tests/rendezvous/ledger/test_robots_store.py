@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from harness.ledger import ALICE
+from harness.sites import open_site, reply
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.robots import RETENTION_S
 from rendezvous.robots.store import RobotsStore
-from tests.rendezvous.ledger_harness import ALICE
 from tests.rendezvous.robots.test_cache import DAY_S, RULES, Clock, cache, rules_of
-from tests.sites import open_site, reply
 
 
 async def test_stored_rules_are_shared_until_they_expire_or_the_root_restarts(database: str) -> None:

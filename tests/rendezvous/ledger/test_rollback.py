@@ -8,6 +8,7 @@ from pathlib import Path
 import attrs
 import pytest
 
+from harness.ledger import ALICE, BOB, FAST, World, check_consistency, new_task
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.migrate import copy_sqlite
@@ -19,7 +20,6 @@ from rendezvous.money.ops import RESTORED, ChannelSeen, ClaimSender, SeeChannels
 from rendezvous.money.recovery.events import ImportEvents
 from rendezvous.money.recovery.report import KEY_SHARED
 from rendezvous.policy.recovery import MAX_GRACE_S
-from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, World, check_consistency, new_task
 
 PAYER = "0x" + "1" * 40
 

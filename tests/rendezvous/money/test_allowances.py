@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, UNDO_AFTER_0047, World, check_consistency, new_task
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import AllowanceView, PutKey, SetAllowance
@@ -15,7 +16,6 @@ from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ClaimSender, Deferred, ItemOutcome, RetryParked, Sender, Verdict, WriteJournal
 from swarm.model import Refusal, RefusalCode, Role, Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, UNDO_AFTER_0047, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 ETHER = 10**18

@@ -9,6 +9,7 @@ import pytest
 import sqlalchemy as sa
 import uuid_utils
 
+from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import Submit
@@ -18,7 +19,6 @@ from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, Intent,
 from swarm.content.cid import parse_cid, raw_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Refusal, Settle, Status, TaskId
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 REWARD = 10**15

@@ -16,13 +16,13 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from harness.ledger import ALICE, World, check_consistency, new_task
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, Intent, IntentKind, IntentState, SeeChannels
 from swarm.content.cid import parse_cid, raw_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, DAVE, World, check_consistency, facts, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import PollResult
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.model import UNCONFIRMED, Reason, Refusal, Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, DAVE, World, check_consistency, facts, new_task
 from tests.rendezvous.money.test_allowances import check_charges
 from tests.rendezvous.money.test_paid_refetches import PAYER, REWARD, both_modes, rewards, spent
 

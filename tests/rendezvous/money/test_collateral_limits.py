@@ -9,6 +9,7 @@ import pytest
 import sqlalchemy as sa
 import uuid_utils
 
+from harness.ledger import ALICE, BOB, CAROL, CID, World, new_task
 from rendezvous.fleet.worker import facts_of
 from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.db import money_tables as m
@@ -19,7 +20,6 @@ from swarm.model import Settle
 from swarm.wire import CrawlRules, Hello
 from swarm.wire.workers import Stall
 from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, World, new_task
 from tests.rendezvous.money.test_channels import REWARD, channel, do_task, intents, observe, submit, world
 
 __all__ = ["world"]

@@ -10,6 +10,8 @@ import pytest
 import uuid_utils
 from msgspec.structs import replace
 
+from harness.endless_site import EndlessSite
+from harness.ledger import ALICE, BOB, CAROL, DAVE, World, check_consistency, new_task
 from rendezvous.api.families.spot_checks import cross_check
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
@@ -20,9 +22,7 @@ from rendezvous.money.ops import AdoptVoucher
 from rendezvous.policy.outvotes import MAX_MISREADS, PAUSE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
-from tests.rendezvous.endless_site import EndlessSite
 from tests.rendezvous.ledger.jobs.test_deletion import delete
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, DAVE, World, check_consistency, new_task
 from tests.rendezvous.money.test_allowances import check_charges
 
 PAYER = "0x" + "9" * 40

@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CID, new_task
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.transfer.format import Omission
 from rendezvous.ledger.transfer.snapshot import read_jobs
@@ -12,7 +13,6 @@ from rendezvous.policy.pauses import Scope
 from swarm.content.manifest import ContentRef
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire.tasks import MAX_CALL_RUN_S
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, new_task
 from tests.rendezvous.money.test_checked_calls import KIND, world
 from tests.rendezvous.money.test_paid_refetches import PAYER, REWARD, both_modes
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, DAVE, World, check_consistency
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import UNCONFIRMED, RefusalCode, Settle, Status
 from tests.rendezvous.ledger.test_code_senders import ALLOW, DENY, accept_from, new_call
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, DAVE, World, check_consistency
 from tests.rendezvous.money.test_allowances import check_charges
 from tests.rendezvous.money.test_checked_calls import WRONG, report, run
 from tests.rendezvous.money.test_paid_refetches import PAYER, REWARD, both_modes, rewards, spent

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.ledger import ALICE, BOB, World, new_task
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money import ops
 from rendezvous.money.steps import read_steps
@@ -14,7 +15,6 @@ from rendezvous.money.totals import list_earnings, read_costs
 from swarm.content.cid import raw_cid
 from swarm.model import Settle
 from swarm.wire.payments import EarningsView, JobCost
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
 from tests.rendezvous.money.test_channels import PAYER, do_task, observe
 
 #: More than an SQL integer holds.

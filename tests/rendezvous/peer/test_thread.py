@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.peer import thread as peer_thread
 from rendezvous.peer.thread import PeerConfig, PeerThread
 from swarm.content.cid import raw_cid
 from swarm.peer.node import Peer
-from tests.patience import TEST_TIMEOUT_S
 
 LOST = raw_cid(b"lost")
 

@@ -13,6 +13,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from harness.api import running_api
+from harness.ledger import ALICE, World
+from harness.scene import command
 from rendezvous.cli import run
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.ledger import backup as ledger_backup
@@ -23,11 +26,8 @@ from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_mani
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import LOCK_FILE
 from swarm.storage.blocks import BlockStore
-from tests.acceptance.harness import command
 from tests.packs import write_legacy_blocks
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.ledger.test_backup import located
-from tests.rendezvous.ledger_harness import ALICE, World
 
 SMALL, LARGE = b"small", os.urandom(300_000)
 

@@ -11,6 +11,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import Page, ReceivedRequest, Site, head, open_site, redirect, reply
 from rendezvous.policy.retry import FIRST_PAGE_BACKOFF_S
 from rendezvous.robots.cache import RobotsCache
 from rendezvous.robots.outages import Outages
@@ -18,9 +21,6 @@ from swarm.model import Refusal, RefusalCode
 from swarm.web.fetcher import trusted_cas
 from swarm.web.robots import MAX_ROBOTS_BYTES, RobotsRules
 from swarm.wire import RobotsAnswer
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import Page, ReceivedRequest, Site, head, open_site, redirect, reply
 
 CAS = trusted_cas()
 DAY_S = 86_400

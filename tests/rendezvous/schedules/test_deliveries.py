@@ -22,20 +22,20 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
+from harness.api import ApiHarness, Caller, running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.postgres import Postgres
+from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
+from harness.tied import tied
 from rendezvous.api.requester.outputs import check_output, prepare_output
 from rendezvous.directory import open_directory
 from rendezvous.policy.outputs import parse_allowed_output
 from swarm.cli.crawling.export_process import export
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.protocol.deliveries import DeliveryView, ExportRequest, ScheduleOutput
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres
-from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
 from tests.rendezvous.crawler.quality.test_field_guard import BROKEN, GOOD, SCRAPER, _complete_pages, _submit
 from tests.rendezvous.schedules.test_schedule_commands import Commands, swarm
 from tests.rendezvous.store.test_cleanup import wait_for
-from tests.seaweedfs import BUCKET, aws_environment, running_seaweedfs
-from tests.tied import tied
 
 __all__ = ["swarm"]
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
+from harness.api import ApiHarness, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.crawler.field_stats import KeepFields, StoredWarning
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.wire import FieldWarning, encode
 from tests.command import CommandResult
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 Commands = Callable[..., Awaitable[CommandResult]]
 

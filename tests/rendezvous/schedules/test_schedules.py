@@ -12,6 +12,9 @@ import pytest
 import pytest_asyncio
 import uuid_utils
 
+from harness.api import ApiHarness, running_api
+from harness.empty_ledger import write_empty_ledger
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts import Alerts
 from rendezvous.ledger.jobs.schedules import AddSchedule
 from rendezvous.ledger.ledger import Ledger, open_ledger
@@ -20,9 +23,6 @@ from rendezvous.policy.schedules import Timing
 from rendezvous.schedules.runner import Scheduler
 from swarm.model import Role
 from swarm.wire import CrawlRules, NewTask, Submission, encode
-from tests.empty_ledger import write_empty_ledger
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 HOUR_S = 3600.0
 PAGE = NewTask(kind="noop", urls=("https://site.test/",))

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
+from harness.api import ApiHarness, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.dashboard.stored_rows import write_rows
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ApiError, SwarmError
 from swarm.outputs import save
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, running_api
 from tests.rendezvous.crawler.test_crawls import CRAWLER, PAGE, URL, crawl, fetch
 
 

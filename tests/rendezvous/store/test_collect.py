@@ -14,6 +14,8 @@ from typing import Any, cast
 
 import pytest
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.directory import open_directory
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
@@ -25,8 +27,6 @@ from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ConfigurationError, LedgerUnavailable, StoreFull
 from swarm.storage.blocks import INDEX_FILE, BlockStore
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 
 class ReaderWithoutInputs:

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from harness.api import ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.store import DirectoryStore, copies
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from swarm.content.cid import raw_cid
 from swarm.errors import IpfsUnreachable
 from swarm.model import Cid
 from swarm.storage.blocks import BlockStore
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 KUBO = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.api import running_api
+from harness.ledger import ALICE, BOB, CID, NOOP, World, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, ProcessPoll
 from rendezvous.store.verify import verify_all
@@ -15,8 +17,6 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Done
 from tests.rendezvous.api.dispatch.test_poll import granted
-from tests.rendezvous.api_harness import running_api
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, NOOP, World, new_task
 
 UNREADABLE = UrlOutcome(url="http://site.test/", body=ContentRef(cid=raw_cid(b"nowhere"), size_bytes=7))
 

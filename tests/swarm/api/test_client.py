@@ -22,6 +22,7 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.api.calls import call
 from swarm.api.client import MAX_SENT_BYTES, ApiClient, open_api_client
 from swarm.content.cid import raw_cid
@@ -34,7 +35,6 @@ from swarm.queue.api_queue import open_api_queue
 from swarm.wire import Announcement, Hello, SigningKey, decode
 from swarm.worker import signing_key
 from tests.fake_api import FakeApi
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.api_server import StubServer, frame, open_stub_server
 
 HELLO = Hello(version="0.1.0", kinds={"noop": "1"})

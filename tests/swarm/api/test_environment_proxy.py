@@ -8,6 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.sites import open_site, reply
 from swarm.api.proxy import create_http_client
 from swarm.api.session import run_session
 from swarm.api.trust import RootTrust
@@ -16,7 +17,6 @@ from swarm.net.proxy import describe_ignored_proxy, find_proxy
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard
 from swarm.worker.network_check import probe_host
-from tests.sites import open_site, reply
 from tests.swarm.web.test_fetcher import expect_failure, get
 from tests.swarm.web.test_request_options import tunnel
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import httpx
 import pytest
 
+from harness.sites import open_site, reply
 from swarm.api.http import ApiHttp
 from swarm.api.parts import UPLOAD_LOST
 from swarm.content.cid import raw_cid
 from swarm.errors import ApiError, ApiUnreachable, IpfsUnreachable
 from swarm.storage.ipfs import IpfsUploader
-from tests.sites import open_site, reply
 
 BODY = bytes(range(256)) * 4_000
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.api.profile import Profile, write_profile
 from swarm.cli.commands import COMMANDS
 from swarm.cli.options.quoting import check_quotes
@@ -28,7 +29,6 @@ from swarm.net.certificates import plain_hint
 from swarm.wire import NewTask
 from tests.command import Swarm
 from tests.fake_api import KEY, FakeApi
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline
 
 #: ANSI escape sequences, and the one that erases a line.

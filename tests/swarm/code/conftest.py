@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from tests.package_index import Index
+from harness.package_index import Index
 
 
 @pytest.fixture

@@ -3,9 +3,9 @@
 import importlib
 import subprocess
 
+from harness.package_index import list_files, write_files
 from swarm.code.packing import collect_project
 from swarm.content.locations import Location
-from tests.package_index import list_files, write_files
 
 
 def install(project, name, version, **options):

@@ -10,9 +10,9 @@ import types
 import pytest
 import uv
 
+from harness.package_index import Index, write_files
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import list_installed
-from tests.package_index import Index, write_files
 from tests.swarm.code.projects import collect, install, list_paths, list_pins
 
 

@@ -5,6 +5,7 @@ import os
 import attrs
 import pytest
 
+from harness.package_index import write_files
 from swarm.code.conda import CondaEnvironment, find_environment
 from swarm.code.copying import Copying
 from swarm.code.installed import Installed
@@ -13,7 +14,6 @@ from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import Distribution
 from swarm.privacy.known import INITIAL_VARIABLES
 from tests.conda_environment import COMPILED, SITE, add_package, install_compiled
-from tests.package_index import write_files
 from tests.swarm.code.projects import collect
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.errors import ConfigurationError
 from swarm.privacy.files import find_secret_files
-from tests.package_index import write_files
 from tests.swarm.code.projects import collect, git, install, list_paths, list_pins
 
 KEY = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64

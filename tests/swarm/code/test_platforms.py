@@ -9,12 +9,12 @@ import pytest
 import uv
 from packaging.tags import parse_tag, sys_tags
 
+from harness.package_index import Index, IndexServer, write_files
+from harness.sites import certificate
 from swarm.content.environment import OWN_PYTHON
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import list_installed
 from swarm.worker.code.environments import list_requirements
-from tests.package_index import Index, IndexServer, write_files
-from tests.sites import certificate
 from tests.swarm.code.projects import collect, install, list_paths
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="this machine stands for the worker")

@@ -3,8 +3,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.result_samples import pack
 from swarm.content.packed_results import convert_packed
-from tests.swarm.dropin.result_samples import pack
 
 CYCLE = []
 CYCLE.append(CYCLE)

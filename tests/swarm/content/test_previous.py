@@ -8,14 +8,14 @@ import msgspec
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import ReceivedRequest, Site, open_site, redirect, reply
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.content.previous import PreviousPage
 from swarm.crawler.executors.crawl import Crawl
 from swarm.executors.base import TaskFailed, Tools
 from swarm.web.fetcher import FetchSettings, open_fetcher
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import ReceivedRequest, Site, open_site, redirect, reply
 from tests.swarm.crawler.executors.test_executors import ALICE, Store, no_rules, task
 
 SPEC = {"extract": {"price": ".price::text"}, "require": ["price"]}

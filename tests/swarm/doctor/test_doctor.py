@@ -17,15 +17,15 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 
+from harness.empty_ledger import write_empty_ledger
+from harness.free_port import free_port
+from harness.sites import certificate
 from swarm import __version__
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import sign_settings
 from swarm.wire import EthereumSettings, PeerSettings, Settings, SwarmSettings, encode
-from tests.empty_ledger import write_empty_ledger
-from tests.free_port import free_port
-from tests.sites import certificate
 
 Doctor = Callable[[str | None], tuple[int, list[str]]]
 #: The API responses for a requester without jobs or schedules.

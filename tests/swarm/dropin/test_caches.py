@@ -4,10 +4,10 @@ import tempfile
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Kind
 from swarm.dropin.receiving.caches import find_cache
 from swarm.privacy.files import Decision, decide_file
-from tests.package_index import write_files
 
 MODEL = "hub/models--a--b/refs/main"
 OFFLINE = {"HF_HUB_OFFLINE": "1"}

@@ -13,11 +13,11 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.dropin.guest.layers import CallReader
 from swarm.dropin.guest.shared_objects import is_unchanged
 from swarm.dropin.pickles.parts import CallPickler, Parts
 from swarm.dropin.pickles.references import Pickled
-from tests.patience import TEST_TIMEOUT_S
 
 SWARM = [Path(sys.executable).with_name("swarm"), "python", "--local"]
 PROGRAM = """

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.dropin.launcher.commands import allow_variables, locate_command, read_command, split_flags
 from swarm.errors import ConfigurationError
-from tests.patience import TEST_TIMEOUT_S
 
 SWARM = Path(sys.executable).with_name("swarm")
 REPORT = """

@@ -4,13 +4,13 @@ import sys
 
 import pytest
 
+from harness.result_samples import Color, OrderError, Point, pack, unpack
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report, decode_report, encode_report
 from swarm.content.serialization.codec import Codec
 from swarm.dropin.encoding.errors import attach_copy, restore_exception
 from swarm.functions.exceptions import Describer
 from swarm.model import Status
-from tests.swarm.dropin.result_samples import Color, OrderError, Point, pack, unpack
 
 RESULT = Result(task="task", urls=(), status=Status.FAILED)
 

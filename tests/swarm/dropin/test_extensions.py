@@ -8,6 +8,7 @@ import sys
 import msgspec
 import pytest
 
+from harness.package_index import write_files
 from swarm.api.results import Result
 from swarm.content.cid import raw_cid
 from swarm.content.environment import OWN_PYTHON, Kind
@@ -19,7 +20,6 @@ from swarm.model import Status
 from swarm.pool.bundles import Bundle
 from swarm.pool.notices import Notices
 from tests.conda_environment import COMPILED
-from tests.package_index import write_files
 from tests.swarm.code.projects import collect
 
 PROGRAM = """

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
 
 LIBRARY = """
 import logging, threading

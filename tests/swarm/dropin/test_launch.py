@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
 from swarm.cli.jobs.python import python
 from swarm.cli.jobs.python_options import parse_ordinary
 from swarm.content.environment import OWN_PYTHON
 from swarm.dropin.launcher.startup.swarm_imports import LATE_MODULES
 from swarm.dropin.options import parse_options
 from swarm.errors import ConfigurationError
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
 
 SWARM = Path(sys.executable).with_name("swarm")
 #: Every program imports these before it starts.

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
 
 BIN = Path(sys.executable).parent
 #: With a root that never answers, the own lane runs all calls.

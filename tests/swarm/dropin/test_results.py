@@ -14,11 +14,9 @@ import pytest
 from dateutil import tz
 from scipy import sparse
 
-from swarm.dropin.encoding.results import pack_result
-from swarm.errors import MalformedInput, UnsupportedValue
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.dropin import result_samples
-from tests.swarm.dropin.result_samples import (
+from harness import result_samples
+from harness.patience import TEST_TIMEOUT_S
+from harness.result_samples import (
     AUTUMN,
     LIBRARY_OBJECTS,
     OBJECTS,
@@ -29,7 +27,9 @@ from tests.swarm.dropin.result_samples import (
     pack,
     unpack,
 )
-from tests.tied import tied
+from harness.tied import tied
+from swarm.dropin.encoding.results import pack_result
+from swarm.errors import MalformedInput, UnsupportedValue
 
 X = np.random.default_rng(0).random((20, 3))
 Y = np.arange(20) % 2

@@ -7,6 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.launcher.broker import Budget
@@ -19,8 +21,6 @@ from swarm.errors import ApiError, ConfigurationError
 from swarm.pool.processes import Processes
 from swarm.privacy.variables import list_variables
 from swarm.wire.workers import KindSupport
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
 
 SENDER = """
 import pickle, subprocess, sys

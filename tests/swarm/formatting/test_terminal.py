@@ -15,11 +15,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import open_site, reply
+from harness.terminal import read_screen
+from harness.tied import tied
 from swarm.formatting.terminal import escape_line, escape_text, fit, wrap
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, reply
-from tests.terminal import read_screen
-from tests.tied import tied
 
 HOSTILE = "a\x1b]0;T\x07\x9b2J\u202eb"
 SHOWN = r"a\u001b]0;T\u0007\u009b2J\u202eb"

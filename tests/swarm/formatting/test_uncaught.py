@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
 
 PROGRAM = r"""
 import pathlib, sys, threading

@@ -11,6 +11,7 @@ import msgspec
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm._compat.stored_text import split_exception
 from swarm.content.call_reports import decode_report
 from swarm.content.call_values import InputFile, to_json
@@ -27,7 +28,6 @@ from swarm.functions.process import ChildProcess
 from swarm.functions.resources import THREAD_VARIABLES, Reservations
 from swarm.functions.watch import Limits
 from swarm.wire.workers import NO_RESOURCES, Resources
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline, list_processes
 from tests.swarm.worker.test_parts import grant
 

@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.environment import UNKNOWN_PROGRAM, Kind
 from swarm.functions.programs import list_missing_imports
-from tests.package_index import write_files
 
 PROGRAM = """
 import inspect, json, os, pathlib, pickle, shutil, subprocess

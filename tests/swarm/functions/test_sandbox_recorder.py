@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.file_uses import COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY, TaskUses, Use, list_covering_keys
 from swarm.functions.inotify import WATCHES_VARIABLE, share_watches
-from tests.package_index import write_files
 
 PROGRAM = """
 import glob, importlib.metadata, io, os, msgspec, pathlib, sqlite3, sys

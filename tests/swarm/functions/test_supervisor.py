@@ -15,12 +15,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from swarm.content.environment import Kind
 from swarm.functions.identities import identify_machine
 from swarm.functions.in_place import IN_PLACE_VARIABLE
-from tests.acceptance.harness import until
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
 
 PROGRAM = """
 import ctypes, json, msgspec, os, pathlib, signal, socket, sqlite3, subprocess, sys, tempfile, time

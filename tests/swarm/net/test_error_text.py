@@ -13,8 +13,8 @@ import pytest
 import requests
 import trio
 
+from harness.free_port import free_port
 from swarm.net.error_text import reason_of
-from tests.free_port import free_port
 
 TIMEOUT_S = 0.2
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.api.http import ApiHttp
 from swarm.errors import ApiUnreachable
-from tests.patience import TEST_TIMEOUT_S
 
 SIZED = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\ntwo\r\n"

@@ -13,14 +13,14 @@ from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 from zeroconf import ServiceInfo, Zeroconf
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import SHUTDOWN_BUDGET_S, TAG, config, eventually, open_host
+from harness.services.kubo import running_kubo
 from swarm.cli.worker.program import EXIT_UNREACHABLE, main
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.config import Advertised
 from swarm.peer.mdns import SERVICE, encode_txt, run_mdns, scope_of
 from swarm.peer.node import Peer, PeerConfig, open_peer
-from tests.kubo import running_kubo
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import SHUTDOWN_BUDGET_S, TAG, config, eventually, open_host
 from tests.swarm.peer.test_kubo import Rpc
 
 ADDRESS = "10.78.0.1"

@@ -9,10 +9,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from zeroconf import ServiceInfo
 
+from harness.network.internet import UPLINK, new_internet
 from swarm.peer.advertised import SERVICE, parse_service, service_of
 from swarm.peer.config import Advertised
 from swarm.protocol.signing import format_join_link
-from tests.acceptance.internet import UPLINK, new_internet
 
 KEY = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 

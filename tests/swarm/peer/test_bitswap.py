@@ -17,14 +17,14 @@ from libp2p.peer.id import ID
 from libp2p.utils.varint import encode_varint_prefixed
 from structlog.testing import capture_logs
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import config, connect, eventually, open_host, open_untrusted_host, seed_of, send_frame
 from swarm.content.cid import MAX_BLOCK_BYTES, build, cid_bytes, cid_from_bytes, raw_cid
 from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
 from swarm.peer.bitswap import MAX_BLOCKS_PER_MESSAGE, Bitswap
 from swarm.peer.block_server import MAX_EAGER_BLOCK_BYTES, MAX_WANTS_PER_PEER, PROTOCOLS
 from swarm.peer.node import Peer, open_peer
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import config, connect, eventually, open_host, open_untrusted_host, seed_of, send_frame
 
 BLOCK = b"a result"
 CID = raw_cid(BLOCK)

@@ -11,14 +11,14 @@ import trio
 import trio.testing
 from libp2p.bitswap.pb.bitswap_pb2 import Message
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import config, connect, eventually, open_untrusted_host, send_frame
 from swarm.content.cid import cid_bytes, raw_cid
 from swarm.model import Cid
 from swarm.peer import block_finder
 from swarm.peer.bitswap import Bitswap
 from swarm.peer.block_server import PROTOCOLS
 from swarm.peer.node import Peer, open_peer
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import config, connect, eventually, open_untrusted_host, send_frame
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import member
 from tests.swarm.peer.test_provided import has_provider

@@ -13,12 +13,12 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
+from harness.peers import config, eventually, open_host
 from swarm.peer.addresses import AddressRule, Multiaddr, parse_address
 from swarm.peer.dialer import MAX_LOG_LINES, PEER_BACKOFF_MAX_S, PEER_BACKOFF_S, Dialer
 from swarm.peer.known import KnownPeers
 from swarm.peer.node import open_peer
 from swarm.peer.reputation import LIMIT, Reputation
-from tests.swarm.peer.harness import config, eventually, open_host
 
 BOB = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 LOCAL_ID = "12D3KooWDMCQbZZvLgHiHntG1KwcHoqHPAxL37KvhgibWqFtpqUY"

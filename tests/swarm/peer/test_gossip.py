@@ -14,11 +14,8 @@ from libp2p.crypto.keys import KeyPair
 from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 
-from swarm.peer.gossip import CHANNEL_CAPACITY, WINDOW, Gossip, ReplayWindow
-from swarm.peer.node import Peer, open_peer
-from swarm.wire import MAX_GOSSIP_BYTES
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import (
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import (
     TOPIC,
     announcement,
     config,
@@ -29,6 +26,9 @@ from tests.swarm.peer.harness import (
     send_rpc,
     signed,
 )
+from swarm.peer.gossip import CHANNEL_CAPACITY, WINDOW, Gossip, ReplayWindow
+from swarm.peer.node import Peer, open_peer
+from swarm.wire import MAX_GOSSIP_BYTES
 
 ROOT_KEY = create_new_key_pair(seed_of("root"))
 ROOT = str(ID.from_pubkey(ROOT_KEY.public_key))

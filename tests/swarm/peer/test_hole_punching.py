@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import trio
 from libp2p.crypto.ed25519 import create_new_key_pair
 
+from harness.peers import LOOPBACK, seed_of
 from swarm.peer.addresses import AddressRule, parse_peer_id
 from swarm.peer.dialer import Dialer
 from swarm.peer.hole_punching import FAILURE_BURST, FAILURE_INTERVAL_S, HolePuncher
@@ -15,7 +16,6 @@ from swarm.peer.known import KnownPeers
 from swarm.peer.patches.host import build_host
 from swarm.peer.reputation import Reputation
 from swarm.protocol.signing import peer_id_from_seed
-from tests.swarm.peer.harness import LOOPBACK, seed_of
 
 ROOT = parse_peer_id(peer_id_from_seed(seed_of("root")))
 PEERS = [peer_id_from_seed(seed_of(f"worker {number}")) for number in range(30)]

@@ -20,12 +20,12 @@ import trio
 from libp2p.network.health import monitor
 from structlog.testing import capture_logs
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import TAG, TOPIC, announcement, config, connect, eventually, open_host, seed_of
+from harness.services.kubo import Kubo, running_kubo
 from swarm.content.cid import Codec, build, format_cid, raw_cid
 from swarm.model import Cid
 from swarm.peer.node import Peer, open_peer
-from tests.kubo import Kubo, running_kubo
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import TAG, TOPIC, announcement, config, connect, eventually, open_host, seed_of
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import wait_for_rounds
 

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from harness.tied import tied
 from swarm.peer.mdns import MAX_ADDRESSES, encode_txt, parse_txt, scope_of
-from tests.tied import tied
 
 PEER = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 ADDRESSES = tuple(f"/ip4/10.0.0.{n}/tcp/4001/p2p/{PEER}" for n in range(1, 4))

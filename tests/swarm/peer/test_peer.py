@@ -7,12 +7,12 @@ import socket
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import SHUTDOWN_BUDGET_S, announcement, config, eventually, seed_of
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.peer.dialer import ROOT_BACKOFF_MAX_S
 from swarm.peer.node import Peer, PeerConfig, open_peer
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline
-from tests.swarm.peer.harness import SHUTDOWN_BUDGET_S, announcement, config, eventually, seed_of
 
 
 def worker_config(root: Peer, **changes: object) -> PeerConfig:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 
+from harness.peers import config, connect, eventually, open_host
 from swarm.cli.worker.display import describe_out_of_reach
 from swarm.peer.addresses import Multiaddr
 from swarm.peer.node import open_peer
 from swarm.peer.private_ips import fetch_private_ips
 from swarm.worker.status import WorkerStatus
-from tests.swarm.peer.harness import config, connect, eventually, open_host
 from tests.swarm.peer.test_uplink import ROUTER, tunnel_to
 
 SEEN_AT = {

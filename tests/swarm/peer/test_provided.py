@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import config, eventually
 from swarm.content.cid import build, parse_cid, raw_cid
 from swarm.model import Cid
 from swarm.peer import provided
@@ -18,8 +20,6 @@ from swarm.peer.provided import BUSY_CIDS, MAX_BUSY_INTERVALS, REFRESH_INTERVAL_
 from swarm.storage.blocks import BlockStore
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import PeerHandle
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import config, eventually
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import member, rendezvous_of
 

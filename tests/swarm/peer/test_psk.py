@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import announcement, config, eventually, seed_of
 from swarm.errors import ConfigurationError
 from swarm.peer.node import open_peer
 from swarm.peer.psk import hsalsa20, read_swarm_key, xsalsa20
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import announcement, config, eventually, seed_of
 
 KEY = seed_of("a pre-shared key")
 

@@ -6,12 +6,12 @@ import pytest
 import trio
 from libp2p.peer.id import ID
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import config, eventually, seed_of
 from swarm.peer.node import Peer, open_peer
 from swarm.peer.patches import dht as dht_patches
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest_of
 from swarm.protocol.signing import peer_id_from_seed
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import config, eventually, seed_of
 from tests.swarm.peer.test_discovery import rendezvous_of
 
 ROOT = seed_of("root")

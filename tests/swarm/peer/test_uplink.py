@@ -12,11 +12,11 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import announcement, config, eventually
 from swarm.peer import addresses, listeners
 from swarm.peer.node import open_peer
 from swarm.wire.network import DIRECT, WEBSOCKET
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import announcement, config, eventually
 
 ROUTER = "192.88.99.7"
 

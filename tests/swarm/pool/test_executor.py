@@ -19,6 +19,8 @@ import attrs
 import pytest
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from swarm.api.submissions import chunks
 from swarm.client import Receipt, Result
 from swarm.content.call_values import InputFile
@@ -39,8 +41,6 @@ from swarm.pool.swarms import Processes, Session, SharedSwarm
 from swarm.pool.tasks import TaskBuilder
 from swarm.wire import BINARY_VALUES, MAX_SUBMISSION_BYTES, JobView
 from swarm.wire.workers import KindSupport, Stall
-from tests.acceptance.harness import until
-from tests.patience import TEST_TIMEOUT_S
 
 
 @swarm.task

@@ -2,10 +2,10 @@
 
 import sys
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from rendezvous.ledger.crawler.run_reader import RunReader
 from rendezvous.ledger.readers.lazy import LazyRunReader
-from tests.acceptance.harness import Scene
-from tests.patience import TEST_TIMEOUT_S
 
 SCRIPT = """
 import socket, sys

@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from harness.terminal import Terminal, read_screen
 from swarm.process.log_sentences import describe_event
-from tests.terminal import Terminal, read_screen
 
 PROGRAM = r"""
 import logging, sys, structlog

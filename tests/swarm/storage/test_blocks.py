@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from harness.tied import tied
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, raw_cid
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, StoreFull
 from swarm.storage.blocks import INDEX_FILE, BlockStore
 from swarm.storage.legacy_blocks import SMALL_FILE
 from swarm.storage.small_blocks import SmallBlocks
 from tests.packs import corrupt_block, write_legacy_blocks
-from tests.tied import tied
 
 NOW = 1_700_000_000.0
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from harness.network.internet import UPLINK, new_internet
+from harness.patience import TEST_TIMEOUT_S
 from swarm.web.capture import HostUnreachable, MissingAddressFamily
 from swarm.web.connection import dial
-from tests.acceptance.internet import UPLINK, new_internet
-from tests.patience import TEST_TIMEOUT_S
 
 
 @pytest.mark.parametrize("version", [4, 6])

@@ -15,14 +15,14 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import ReceivedRequest, certificate, head, open_site, redirect, reply
 from swarm.content.manifest import MAX_HEADS_CHARS
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher, trusted_cas, user_agent
 from swarm.wire import RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import ReceivedRequest, certificate, head, open_site, redirect, reply
 
 ALICE = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"
 CAS = trusted_cas()  # loaded once, because it takes longer than most of these tests

@@ -11,12 +11,12 @@ from anyio.abc import SocketAttribute
 from hypothesis import given
 from hypothesis import strategies as st
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import open_site, reply
 from swarm.errors import ConfigurationError
 from swarm.web.capture import TaskFailed
 from swarm.web.connection import dial, dial_stream
 from swarm.web.guard import Guard, why_refused
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, reply
 
 PUBLIC = ["93.184.216.34", "8.8.8.8", "2606:4700::1111", "2001:4860:4860::8888", "::ffff:8.8.8.8", "64:ff9b::8.8.8.8"]
 REFUSED = {

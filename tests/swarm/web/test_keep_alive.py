@@ -11,13 +11,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.sites import Site, certificate, head, open_site, redirect, reply
 from swarm.web.capture import TaskFailed
 from swarm.web.connection import Connection
 from swarm.web.dns import CACHE_TTL_S, DnsCache
 from swarm.web.pool import DISABLED_FOR_S, IDLE_TIMEOUT_S, STARVED_AFTER_S, ConnectionPool, open_pool
 from swarm.web.transfer import STALL_TIMEOUT_S
 from swarm.wire import RequestOptions
-from tests.sites import Site, certificate, head, open_site, redirect, reply
 from tests.swarm.web.test_fetcher import open_test_fetcher
 
 CHUNKED = head(200, {"Transfer-Encoding": "chunked"})

@@ -11,6 +11,8 @@ import zipfile
 
 import pytest
 
+from harness.kind_sites import Response, SiteModel, open_sites
+from harness.sites import open_site, reply
 from swarm.crawler.access.direct import open_direct_fetcher
 from swarm.crawler.jobs.keywords import split_keywords
 from swarm.web.capture import TaskFailed
@@ -18,8 +20,6 @@ from swarm.web.fetcher import FetchSettings
 from swarm.web.preferences import TDM_FILE_PATH, parse_tdm_file, read_reservation
 from swarm.web.robots import RobotsRules, reduce_robots
 from swarm.wire import RequestOptions
-from tests.conformance.kind_sites import Response, SiteModel, open_sites
-from tests.sites import open_site, reply
 
 SECTIONS = """
 User-Agent: *

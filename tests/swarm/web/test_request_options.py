@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from harness.sites import ReceivedRequest, Site, certificate, open_site, redirect, reply
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.errors import MalformedInput
@@ -21,7 +22,6 @@ from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings, open_fetcher
 from swarm.web.own_request import RequestBuilder, read_options
 from swarm.wire import RobotsAnswer
-from tests.sites import ReceivedRequest, Site, certificate, open_site, redirect, reply
 
 ROBOTS = {"/robots.txt": reply(b"")}
 CREDENTIALS = ("-H", "Accept-Language: de", "-H", "Authorization: Bearer s3cret", "--cookie", "session=4f2a; lang=de")

@@ -11,13 +11,13 @@ import pytest
 import trio
 from http_message_signatures import InvalidSignature
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import ReceivedRequest, certificate, open_site, redirect, reply
 from swarm.web.fetcher import FetchSettings, open_fetcher
 from swarm.web.own_request import read_options
 from swarm.web.signature import DIRECTORY_PATH, RequestSigner, base64url, is_proven, thumbprint
 from swarm.wire import RequestOptions, RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
 from tests.signed import check_request
-from tests.sites import ReceivedRequest, certificate, open_site, redirect, reply
 
 AGENT = "https://bots.example"
 SEED = b"s" * 32

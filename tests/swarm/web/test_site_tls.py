@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from harness.sites import certificate, open_site, reply
 from swarm.net.certificates import trust_certificates
 from swarm.web.agent import trusted_cas
-from tests.sites import certificate, open_site, reply
 from tests.swarm.web.test_request_options import tried
 
 

@@ -8,13 +8,13 @@ from urllib.parse import urlsplit
 import pytest
 from trio.testing import MockClock
 
+from harness.free_port import free_port
 from swarm.errors import ApiUnreachable
 from swarm.web.capture import Capture
 from swarm.web.guard import Guard
 from swarm.wire import RequestOptions, TaskBody
 from swarm.worker.network_check import MAX_UNCERTAIN_OUTAGE_S, NetworkCheck, probe_host
 from swarm.worker.site_check import CHECK_EVERY, SiteCheck
-from tests.free_port import free_port
 
 
 def make_task(url: str = "http://site.test/page", request: RequestOptions | None = None) -> TaskBody:

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from harness.package_index import Index, list_files, write_files
 from swarm.content.environment import OWN_PYTHON
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskDeferred, TaskFailed
@@ -21,7 +22,6 @@ from swarm.worker.code.reuse import link_packages
 from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
-from tests.package_index import Index, list_files, write_files
 
 SITE = f"lib/python{OWN_PYTHON}/site-packages"
 

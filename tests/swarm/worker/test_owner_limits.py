@@ -13,6 +13,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.sites import open_site, redirect, reply
 from swarm.errors import ConfigurationError
 from swarm.formatting.hours import parse_window
 from swarm.net.byte_counts import ByteCounter
@@ -27,7 +28,6 @@ from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
 from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic, find_oversized, take_within_cap
-from tests.sites import open_site, redirect, reply
 from tests.swarm.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import Harness
 from tests.swarm.worker.test_work import running_worker

@@ -10,11 +10,11 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
+from harness.free_port import free_port
 from swarm.net.causes import Cause
 from swarm.wire import PeerSettings
 from swarm.wire.network import WEBSOCKET
 from swarm.worker.root_peer import CHECK_INTERVAL_S, WARN_AFTER_S, RootPeerWatch
-from tests.free_port import free_port
 
 
 async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock: trio.testing.MockClock) -> None:

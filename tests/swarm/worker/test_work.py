@@ -19,6 +19,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.free_port import free_port
+from harness.patience import TEST_TIMEOUT_S
 from swarm import __version__
 from swarm.api.client import ApiClient
 from swarm.content.bundle import read_bundle
@@ -45,8 +47,6 @@ from swarm.worker.resources import Resources
 from swarm.worker.run import work
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.site_check import CHECK_EVERY
-from tests.free_port import free_port
-from tests.patience import TEST_TIMEOUT_S
 
 ALICE = Identity(
     directory=Path("/nonexistent"),

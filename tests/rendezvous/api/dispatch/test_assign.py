@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from tests.patience import TEST_TIMEOUT_S
+from harness.api import HELLO, ApiHarness, running_api
+from harness.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_session import SessionClient, open_session
-from tests.rendezvous.api_harness import HELLO, ApiHarness, running_api
 
 
 async def _receive_grants(session: SessionClient) -> dict[str, Any]:

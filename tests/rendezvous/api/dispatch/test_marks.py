@@ -6,12 +6,12 @@ import asyncio
 import base64
 from pathlib import Path
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch.marks import Marks
 from rendezvous.ledger.backup import back_up
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import copy_sqlite
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 
 async def test_only_a_mark_that_this_swarm_signed_reveals_a_rollback(tmp_path: Path) -> None:

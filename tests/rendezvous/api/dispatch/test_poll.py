@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from harness.api import HELLO, ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet import registry as fleet_module
 from rendezvous.wiring import save_workers
@@ -15,8 +17,6 @@ from swarm.content.cid import build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.model import Refusal
 from swarm.wire import RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Worker, running_api
 
 
 async def granted(api: ApiHarness, worker: Worker, number: int = 1) -> list[dict[str, Any]]:

@@ -13,6 +13,8 @@ import aiohttp
 import attrs
 import pytest
 
+from harness.api import HELLO, ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet.worker import Worker as FleetWorker
@@ -24,8 +26,6 @@ from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import encode
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Worker, running_api
 
 
 @attrs.define

@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.api import running_api
 from rendezvous.policy.leases import FIRST_LEASE_S, MIN_LEASE_S
 from rendezvous.store.cleanup import CLOCK_MARGIN_S
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES
@@ -11,7 +12,6 @@ from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
 from tests.rendezvous.api.dispatch.test_call_checks import HELLO, KIND, ONE, submit
 from tests.rendezvous.api.dispatch.test_session import open_session
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.store.test_cleanup import delete, wait_for
 
 

@@ -2,9 +2,9 @@
 
 import asyncio
 
+from harness.api import running_api
 from rendezvous.crawler.quality.field_guard import CATCH_UP_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_call_checks import join, run, submit
-from tests.rendezvous.api_harness import running_api
 
 
 async def test_calls_do_not_wait_for_a_field_guard_that_has_not_started(tmp_path, database):

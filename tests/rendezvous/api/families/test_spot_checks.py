@@ -11,6 +11,7 @@ import msgspec
 import orjson
 import pytest
 
+from harness.api import ApiHarness, Worker, running_api
 from rendezvous.api.families.spot_checks import cross_check, digest_fields, rows_of
 from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
 from rendezvous.ledger.models.ops import DoneItem
@@ -25,7 +26,6 @@ from swarm.protocol.receipts import check_receipt
 from swarm.wire import Hello, NewTask, Receipt, Requires
 from tests.rendezvous.api.dispatch.test_session import open_session
 from tests.rendezvous.api.requester.test_receipts import prove
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 HTML = {"content-type": "text/html"}
 TEA = b"<h1>Tea</h1><p class=price>3.50</p>"

@@ -13,13 +13,13 @@ import aiohttp
 import pytest
 from aiohttp.http_exceptions import BadHttpMessage
 
+from harness.api import ApiHarness, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.worker import ipfs_rpc
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import MAX_INT
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 #: Larger than both socket buffers.
 SIZE_BYTES = 32 * 1024 * 1024

@@ -15,6 +15,8 @@ import aiohttp
 import msgspec
 import pytest
 
+from harness.api import full_disk, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api import app as app_module
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
@@ -27,8 +29,6 @@ from rendezvous.api.spec.openapi import openapi
 from swarm.errors import LedgerUnavailable
 from swarm.protocol.signing import sign_settings
 from swarm.wire import Settings, decode, encode
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import full_disk, running_api
 
 NOOP_TASK = {"kind": "noop", "urls": ["http://h.example/"]}
 

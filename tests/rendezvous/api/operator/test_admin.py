@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.api import ApiHarness, Reply, running_api
 from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Sweep
 from tests.rendezvous.api.dispatch.test_session import SessionClient, open_session
-from tests.rendezvous.api_harness import ApiHarness, Reply, running_api
 
 WHY = "a test reason"
 

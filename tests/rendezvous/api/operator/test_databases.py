@@ -7,9 +7,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.patience import TEST_TIMEOUT_S
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_session import open_session
-from tests.rendezvous.api_harness import running_api
 
 WHY = "a test reason"
 

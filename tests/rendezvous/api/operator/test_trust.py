@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.api import HELLO, ApiHarness, Reply, Worker, running_api
 from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.ledger.trust import RevokeTrust, format_invite_id
 from rendezvous.wiring import new_trusted_invite
 from swarm.wire.base import EXPOSURE_WARNING
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, Worker, running_api
 
 PROXY = "http://user:secret@127.0.0.1:1"
 REQUEST = {"headers": {"Authorization": "Bearer secret"}, "proxy": PROXY}

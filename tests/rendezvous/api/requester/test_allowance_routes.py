@@ -13,6 +13,7 @@ import msgspec
 import pytest
 import uuid_utils
 
+from harness.api import HELLO, ApiHarness, Caller, running_api
 from rendezvous.api.requester.schedules import start_run
 from rendezvous.api.routes import ROUTES
 from rendezvous.ledger.models.admin_ops import SetAllowance
@@ -21,7 +22,6 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.outlinks import Outlinks
 from swarm.wire import encode
 from swarm.wire.payments import EthereumSettings
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, running_api
 
 REWARD = 10**15
 #: The allowance, in rewards.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from harness.api import Caller, running_api
 from swarm.api.http import decode_data
 from swarm.protocol.archives import NO_TASKS, ArchivedTask, ArchivePage, JobSummary, extend_digest, is_forged
 from swarm.protocol.signing import verify
 from swarm.wire import decode
-from tests.rendezvous.api_harness import Caller, running_api
 
 
 async def find_job(caller: Caller, task: str) -> str:

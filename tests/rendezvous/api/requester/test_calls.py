@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from harness.api import HELLO, running_api
 from swarm.wire import BINARY_VALUES, MAX_CALL_RUN_S, MAX_REPORT_BYTES
-from tests.rendezvous.api_harness import HELLO, running_api
 
 OLD = replace(HELLO, kinds={"fn.one": "1"}, has_optional_urls=True)
 NEW = replace(OLD, kinds={"fn.one": "1", BINARY_VALUES: "1"})

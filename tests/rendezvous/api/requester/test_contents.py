@@ -10,6 +10,7 @@ import httpx
 import msgspec
 import pytest
 
+from harness.api import HELLO, ApiHarness, Reply, Worker, running_api
 from rendezvous.api.requester import content
 from swarm.client import Client
 from swarm.content.car import CarReader
@@ -19,7 +20,6 @@ from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_mani
 from swarm.wire import REQUESTS_LABEL, ResultView, encode
 from swarm.wire.jobs import Completions, JobView
 from tests.rendezvous.api.dispatch.test_poll import granted
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Reply, Worker, running_api
 
 
 def blocks_of(reply: Reply) -> dict[str, bytes]:

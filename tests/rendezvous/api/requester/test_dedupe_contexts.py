@@ -6,10 +6,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from harness.api import running_api
 from rendezvous.api.requester.submit import prepare
 from rendezvous.ledger.models.ops import Submit
 from swarm.wire import NewTask, Requires
-from tests.rendezvous.api_harness import running_api
 
 TASK = NewTask(kind="fetch", urls=("http://shop.example/",))
 EU, US = Requires(region="eu"), Requires(region="us")

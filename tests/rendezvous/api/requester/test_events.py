@@ -13,9 +13,9 @@ import aiohttp
 import attrs
 import pytest
 
+from harness.api import ApiHarness, Caller, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch import event_buffer
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
 
 
 @attrs.define

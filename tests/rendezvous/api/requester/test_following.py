@@ -13,6 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch.event_buffer import MAX_READERS_PER_KEY
 from rendezvous.api.http.auth import digest_of
 from rendezvous.ledger.db.counters import COUNTER_GAP
@@ -22,8 +24,6 @@ from swarm.client import Client
 from swarm.errors import ClosedError
 from swarm.jobs.runner import open_run
 from swarm.wire import NewTask, Submission
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 RELEASES = ("current", "without_status", "without_completions")
 

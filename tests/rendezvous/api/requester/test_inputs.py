@@ -18,6 +18,8 @@ import msgspec
 import pytest
 import trio
 
+from harness.api import HELLO, ApiHarness, Caller, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
 from rendezvous.store.private_blocks import open_private_blocks
@@ -35,8 +37,6 @@ from swarm.protocol.signing import peer_id_from_seed
 from swarm.storage.blocks import BlockStore
 from swarm.wire import Hello, NewTask, TaskBody
 from swarm.worker.inputs.blocks import list_leaves
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, running_api
 from tests.rendezvous.test_tasks_without_urls import run_with_worker
 
 DATA = random.Random(1).randbytes(4 * LEAF_BYTES + 5)

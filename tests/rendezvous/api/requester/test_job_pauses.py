@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.rendezvous.api_harness import running_api
+from harness.api import running_api
 
 
 async def test_requesters_pause_their_jobs_but_cannot_lift_an_operators_pause(tmp_path: Path) -> None:

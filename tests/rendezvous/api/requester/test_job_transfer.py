@@ -14,6 +14,7 @@ import msgspec
 import pytest
 import pytest_asyncio
 
+from harness.api import ApiHarness, Caller
 from rendezvous.commands.operate import _download_export, open_api
 from rendezvous.commands.queue_files import ExportSummary
 from rendezvous.ledger.code_senders import AllowCode
@@ -32,7 +33,6 @@ from swarm.queue.messages import parse_lines, parse_message
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, JobView, NewTask
 from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
 from tests.rendezvous.api.requester.test_allowance_routes import REWARD, paid_api
-from tests.rendezvous.api_harness import ApiHarness, Caller
 
 Line = dict[str, Any]
 

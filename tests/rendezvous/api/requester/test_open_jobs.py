@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.api import HELLO, running_api
 from swarm.wire import MAX_POLL_BYTES, REQUESTS_LABEL
-from tests.rendezvous.api_harness import HELLO, running_api
 
 NEWER = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,), kinds={**HELLO.kinds, "exchange": "1"})
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
+from harness.api import ApiHarness, running_api
 from rendezvous.commands.queue_files import is_cut_short, read_lines, split_lines
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
 async def _export(api: ApiHarness) -> list[dict[str, Any]]:

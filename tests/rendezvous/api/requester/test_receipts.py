@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.api import ApiHarness, Worker, running_api
 from swarm.content.cid import raw_cid
 from swarm.protocol.receipts import accepted_work, check_receipt, sign_completion
 from swarm.wire import Completion, Receipt
-from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 
 def prove(

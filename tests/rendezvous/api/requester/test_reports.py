@@ -1,8 +1,8 @@
 """The root's cached report on a job."""
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from swarm.content.cid import raw_cid
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_stored_rows import complete_task
 
 

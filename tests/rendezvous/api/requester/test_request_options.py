@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
+from harness.api import HELLO, running_api
 from swarm.wire import REQUESTS_LABEL
-from tests.rendezvous.api_harness import HELLO, running_api
 
 NEWER = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))
 

@@ -9,6 +9,8 @@ import pytest
 from eth_account import Account
 from msgspec.structs import replace
 
+from harness.api import HELLO, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.live_output import MAX_JOB_BYTES
 from rendezvous.api.requester.calls import MAX_BUNDLES
 from rendezvous.api.worker.call_output import MAX_BLOCKS_PER_TASK
@@ -20,9 +22,7 @@ from swarm.content.calls import CODE_KIND
 from swarm.content.cid import raw_cid
 from swarm.wire import BINARY_VALUES, KindSupport
 from swarm.wire.workers import Resources
-from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_call_checks import run as run_call
-from tests.rendezvous.api_harness import HELLO, running_api
 from tests.rendezvous.lab_job import build_sent_call
 
 ANY_SENDER = replace(HELLO, kinds={CODE_KIND: "1", BINARY_VALUES: "1"})

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from harness.api import ApiHarness, running_api
 from swarm.wire import MAX_TASKS_PER_SUBMISSION
-from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
 def task(**changes: Any) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.rendezvous.api_harness import running_api
+from harness.api import running_api
 
 
 async def test_standing_explains_why_worker_is_ineligible(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
+from harness.api import HELLO, ApiHarness, Caller, Reply, running_api
 from rendezvous.api.http.auth import digest_of, new_invite
 from rendezvous.ledger.models.admin_ops import Revoke
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Reply, running_api
 
 
 async def test_a_worker_that_proves_both_keys_gets_an_api_key(tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from aiohttp.test_utils import TestServer
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.worker import ipfs_rpc
 from rendezvous.api.worker.ipfs_rpc import MAX_ADD_BYTES, add_ipfs_routes
 from rendezvous.store import DirectoryStore, RootStore
@@ -29,7 +30,6 @@ from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, Ipf
 from swarm.storage.blocks import BlockStore
 from swarm.storage.ipfs import IpfsUploader
 from tests.packs import corrupt_block
-from tests.patience import TEST_TIMEOUT_S
 
 T = TypeVar("T")
 KEY = "swk_alice"

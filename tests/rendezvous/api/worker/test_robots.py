@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import swarm
+from harness.api import Caller, running_api
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import Page, Site, certificate, head, open_site, reply
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.wire import Hello, NewTask, Requires
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import Caller, running_api
-from tests.sites import Page, Site, certificate, head, open_site, reply
 
 #: Broken robots.txt responses, keyed by the expected error text.
 BROKEN: dict[str, Page] = {

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from harness.api import ApiHarness, Reply, Worker, running_api
+from harness.sites import open_site, reply
 from rendezvous.api import key_directory
 from rendezvous.wiring import save_workers
 from swarm.web.signature import RequestSigner, thumbprint
-from tests.rendezvous.api_harness import ApiHarness, Reply, Worker, running_api
 from tests.signed import check_directory, check_request
-from tests.sites import open_site, reply
 
 AGENT = "https://bots.example"
 PATH = "/.well-known/http-message-signatures-directory"

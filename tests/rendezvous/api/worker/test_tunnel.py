@@ -8,12 +8,12 @@ import contextlib
 import aiohttp
 import pytest
 
+from harness.api import running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch import sessions
 from rendezvous.api.worker.tunnel import MAX_TUNNELS_PER_KEY
 from rendezvous.ledger.models.admin_ops import Revoke
 from swarm.protocol.poll import CLOSE_REVOKED
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import running_api
 
 MULTISTREAM = b"\x13/multistream/1.0.0\n"
 

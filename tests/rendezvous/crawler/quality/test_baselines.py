@@ -10,12 +10,12 @@ import msgspec
 import orjson
 import pytest
 
+from harness.api import HELLO, ApiHarness, running_api
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.extract.versions import VERSIONS
 from swarm.wire import ROWS_LOST
 from tests.rendezvous.api.dispatch.test_session import open_session
-from tests.rendezvous.api_harness import HELLO, ApiHarness, running_api
 
 KIND, CURRENT, OLDER = "crawl-page", VERSIONS["crawl-page"], "2"
 URLS = [f"http://shop.example/tea/{number}" for number in range(30)]

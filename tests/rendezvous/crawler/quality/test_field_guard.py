@@ -12,14 +12,14 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.api import HELLO, ApiHarness, Caller, Worker, running_api
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts.watch import DROPPED
 from rendezvous.crawler.quality import field_guard as guard_module
 from rendezvous.dashboard.rendering import render
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import FieldSeen, FieldsView, FieldView, FieldWarning, Hello
-from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Worker, running_api
 
 SCRAPER = msgspec.structs.replace(HELLO, kinds={"scrape": "1"}, slots=100)
 SPEC = {"extract": {"title": "h1::text", "price": ".price::text"}}

@@ -14,6 +14,9 @@ import sqlalchemy as sa
 import uuid_utils
 from structlog.testing import capture_logs
 
+from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, new_task
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.postgres import Postgres, postgres_cluster
 from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.registry import RootInfo, live_roots
 from rendezvous.ledger.db.engine import open_engine
@@ -21,9 +24,6 @@ from rendezvous.ledger.ledger import Ledger, LedgerClock, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, LedgerEvent, ProcessPoll, Submit, SubmitResult
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Status, Transition
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres, postgres_cluster
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, World, new_task
 
 KEY = "12D3KooWkey"
 

@@ -13,6 +13,7 @@ import attrs
 import uuid_utils
 from sqlalchemy import text
 
+from harness.ledger import ALICE, BOB, CAROL, CID, START, World, check_consistency, facts, new_task
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.models.admin_ops import (
     Admit,
@@ -43,7 +44,6 @@ from rendezvous.ledger.models.ops import (
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.pauses import Scope
 from swarm.model import Refusal, RefusalCode
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, START, World, check_consistency, facts, new_task
 
 WORKERS: Final = (ALICE, BOB, CAROL)
 HOSTS: Final = ("a.test", "b.test")

@@ -9,6 +9,7 @@ import attrs
 import pytest
 import sqlalchemy as sa
 
+from harness.ledger import ALICE, FAST, World, check_consistency, new_task
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.clock import ALERT_S, check_clock
 from rendezvous.ledger.cluster import stored_times
@@ -30,7 +31,6 @@ from rendezvous.ledger.models.ops import HoldHost, Probe
 from swarm.model import Role, Status
 from swarm.protocol.schedules import AfterDowntime
 from tests.rendezvous.ledger.jobs.test_schedules import add, runs_of, start_due_runs
-from tests.rendezvous.ledger_harness import ALICE, FAST, World, check_consistency, new_task
 
 HOUR_S = 3600.0
 DAY_S = 86_400.0

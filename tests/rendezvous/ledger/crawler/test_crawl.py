@@ -10,6 +10,7 @@ import msgspec
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, NOOP, World, check_consistency, new_task
 from rendezvous.ledger.crawler.frontier.quotas import Quota
 from rendezvous.ledger.crawler.operations import KIND, key_of
 from rendezvous.ledger.models.ops import ArchiveTasks, Cancel, ChangeRules, Follow, LeaseRef, Submit, Sweep
@@ -19,7 +20,6 @@ from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.links import extract_links
 from swarm.model import DUPLICATE, Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, RequestOptions
-from tests.rendezvous.ledger_harness import ALICE, NOOP, World, check_consistency, new_task
 
 ECHO_QUOTA = Quota.ECHO.value.requests
 SITE = "https://shop.example"

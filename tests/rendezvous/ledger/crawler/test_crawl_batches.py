@@ -10,16 +10,16 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from harness.endless_site import EndlessSite
+from harness.ledger import ALICE, BOB, CID, World, check_consistency
+from harness.network.latency_relay import open_relay
+from harness.services.postgres import Postgres
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, Submit
 from rendezvous.ledger.tasks.cookies import SaveCookies
 from swarm.content.outlinks import Fingerprint
 from swarm.crawler.links.skips import Skip
 from swarm.model import Status
 from swarm.wire import Cookie
-from tests.latency_relay import open_relay
-from tests.postgres import Postgres
-from tests.rendezvous.endless_site import EndlessSite
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, check_consistency
 
 SITE = "https://h0.site.test"
 LINKS = (

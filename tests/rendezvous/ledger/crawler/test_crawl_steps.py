@@ -4,10 +4,10 @@ from contextlib import closing
 
 from msgspec.structs import replace
 
+from harness.endless_site import EndlessSite
+from harness.ledger import ALICE, World
 from rendezvous.ledger.models.ops import Follow
 from swarm.content.steps import Step
-from tests.rendezvous.endless_site import EndlessSite
-from tests.rendezvous.ledger_harness import ALICE, World
 
 
 def test_worker_cannot_choose_the_origin_of_a_step(database):

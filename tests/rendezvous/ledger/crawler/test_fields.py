@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.ledger import ALICE, CID, World, new_task
 from rendezvous.ledger.crawler.field_stats import (
     MAX_RUNS,
     EndWarnings,
@@ -17,7 +18,6 @@ from rendezvous.ledger.crawler.field_stats import (
 from rendezvous.ledger.crawler.reviews import SaveReview
 from rendezvous.policy.crawler.field_counts import FieldCounts
 from swarm.wire import ROWS_LOST, FieldWarning, encode
-from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
 
 PRICE = encode(FieldWarning(field="price", message="price is missing", hint="swarm parse")).decode()
 

@@ -3,8 +3,8 @@
 import attrs
 import pytest
 
+from harness.ledger import ALICE, FAST, World, new_task
 from rendezvous.ledger.crawler.logins import PaceLogin
-from tests.rendezvous.ledger_harness import ALICE, FAST, World, new_task
 
 
 def test_login_shares_the_rate_limit_with_tasks(tmp_path):

@@ -1,10 +1,10 @@
 """Tests for the storage of repaired results."""
 
+from harness.ledger import ALICE, CID, new_task
 from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 from swarm.content.cid import raw_cid
 from tests.rendezvous.ledger.crawler import test_fields
 from tests.rendezvous.ledger.jobs.test_deletion import delete, purge
-from tests.rendezvous.ledger_harness import ALICE, CID, new_task
 
 world = test_fields.world
 AMENDED = raw_cid(b"amended")

@@ -11,16 +11,16 @@ from unittest.mock import Mock
 
 import psycopg
 
+from harness.ledger import ALICE, CID, World, new_task
+from harness.query_plans import count_rows_read
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.ops import ArchiveTasks, DoneItem, FailedItem, Follow
 from rendezvous.ledger.tasks.cookies import SaveCookies
 from rendezvous.money import journal
-from scripts.bench.query_plans import count_rows_read
 from swarm.content.outlinks import Fingerprint
 from swarm.wire.fetching import Cookie
 from swarm.wire.tasks import NO_HOST
 from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE, Crawl
-from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
 
 #: The tables with a row for each page, link or site.
 GROWING = {

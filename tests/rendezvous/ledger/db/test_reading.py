@@ -8,13 +8,13 @@ from collections.abc import Iterator
 import psycopg
 import pytest
 
+from harness.ledger import World
 from rendezvous._compat.legacy import json_keys
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.reading import ReadingDatabase
 from rendezvous.money.ops import AdoptVoucher, ClaimSender
 from rendezvous.money.reader import read_channels, read_sender
 from swarm.errors import LedgerUnavailable
-from tests.rendezvous.ledger_harness import World
 
 
 @pytest.fixture

@@ -15,6 +15,11 @@ import psycopg
 import pytest
 from structlog.testing import capture_logs
 
+from harness.api import running_api
+from harness.ledger import ALICE, new_task
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until as poll_until
+from harness.services.postgres import Postgres
 from rendezvous.ledger import ledger as ledger_module
 from rendezvous.ledger.cluster import election
 from rendezvous.ledger.cluster.election import LeaderRole
@@ -28,12 +33,7 @@ from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import LedgerUnavailable
 from swarm.model import Status
-from tests.acceptance.harness import until as poll_until
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres
-from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.ledger.cluster.test_cluster import opened, poll, submission, until
-from tests.rendezvous.ledger_harness import ALICE, new_task
 
 
 @contextmanager

@@ -16,6 +16,15 @@ import psycopg
 import pytest
 from sqlalchemy.exc import OperationalError
 
+from harness.api import running_api
+from harness.chain.fake_chain import CHAIN_ID, CONTRACT, address_of, signer_of
+from harness.cluster_machines import read_commands
+from harness.ledger import ALICE, World, new_task
+from harness.network.latency_relay import open_relay
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
+from harness.services.postgres import Postgres, find_binary, postgres_cluster, running_standby
+from harness.tied import tied
 from rendezvous.alerts import watch
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.cli import run
@@ -29,20 +38,11 @@ from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, SeeChannels
-from scripts.checks.cluster_machines import read_commands
 from swarm.doctor.account import check_account
 from swarm.doctor.finding import Verdict
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Settle, Status
 from swarm.wire import EthereumSettings
-from tests.acceptance.harness import until
-from tests.latency_relay import open_relay
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres, find_binary, postgres_cluster, running_standby
-from tests.rendezvous.api_harness import running_api
-from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, address_of, signer_of
-from tests.rendezvous.ledger_harness import ALICE, World, new_task
-from tests.tied import tied
 
 pytestmark = pytest.mark.xdist_group("standby")
 

@@ -9,6 +9,7 @@ import sqlalchemy as sa
 from alembic.script import ScriptDirectory
 
 import rendezvous.ledger
+from harness.unsynced import DURABLE_PRAGMAS
 from rendezvous.ledger.db.engine import open_engine, open_plain_engine, open_reading_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.reading import ReadingDatabase
@@ -16,7 +17,6 @@ from rendezvous.ledger.db.schema import build_sqlite_script
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE
 from rendezvous.ledger.db.tables import metadata
 from swarm.errors import LedgerUnavailable
-from tests.unsynced import DURABLE_PRAGMAS
 
 
 @pytest.fixture

@@ -13,6 +13,8 @@ import pytest
 from sqlalchemy.engine import Engine
 
 import rendezvous.ledger
+from harness.ledger import ALICE, BOB, FAST, NOOP, World, new_task
+from harness.services.postgres import Postgres
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed
@@ -23,9 +25,7 @@ from rendezvous.ledger.tasks.claim import BODIES
 from rendezvous.ledger.tasks.submit import HOLDERS, INSERT_BODIES, TAKE_KEYS
 from swarm.errors import LedgerUnavailable, SwarmError
 from swarm.model import Status
-from tests.postgres import Postgres
 from tests.rendezvous.ledger.cluster.test_cluster import submission
-from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, NOOP, World, new_task
 
 
 @pytest.fixture

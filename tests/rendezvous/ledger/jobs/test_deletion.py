@@ -8,6 +8,7 @@ from typing import Any
 import attrs
 import pytest
 
+from harness.ledger import ALICE, FAST, World, check_consistency, new_task
 from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.jobs.deletion import BATCH_SIZE, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.ops import Cancel, Submit
@@ -18,7 +19,6 @@ from swarm.model import Refusal, RefusalCode, Settle, Status
 from swarm.wire import CrawlRules
 from tests.rendezvous.ledger.crawler.test_crawl import SITE, Crawl
 from tests.rendezvous.ledger.tasks.test_archive import DAY_S, JOB, archive, completed_task
-from tests.rendezvous.ledger_harness import ALICE, FAST, World, check_consistency, new_task
 
 PAYER = "0x" + "1" * 40
 #: Tables whose rows do not belong to a job.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from harness.ledger import ALICE, World
 from rendezvous.ledger.jobs.deliveries import (
     FIRST_RETRY_S,
     LEASE_S,
@@ -29,7 +30,6 @@ from tests.rendezvous.ledger.jobs.test_schedules import (
     view,
     world,
 )
-from tests.rendezvous.ledger_harness import ALICE, World
 
 __all__ = ["world"]
 

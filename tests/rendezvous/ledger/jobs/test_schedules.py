@@ -9,6 +9,7 @@ import msgspec
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, World, check_consistency, new_task
 from rendezvous.ledger.jobs.schedules import (
     AddSchedule,
     ChangeSchedule,
@@ -25,7 +26,6 @@ from rendezvous.policy.schedules import Timing
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import REQUEST_DIGEST_KEY, NewTask, RequestOptions, Submission, encode
-from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 HOUR_S = 3600.0
 SUBMISSION = encode(Submission(tasks=(NewTask(kind="noop", urls=("https://site.test/",)),))).decode()

@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CID, World, facts, new_task
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.requester.calls import group_errors, summarize_calls
 from rendezvous.dashboard.task_stream import build_task_stream
@@ -9,7 +10,6 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.calls import RECENT_CALLS
 from swarm.content.manifest import ContentRef
 from swarm.wire.summaries import CallSummary, RunTimes
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, facts, new_task
 
 KIND = "fn.lab.fit"
 FACTS = facts(kinds=frozenset({KIND}), needs_urls=False, slots=256)

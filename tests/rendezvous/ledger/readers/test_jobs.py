@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from harness.ledger import ALICE, World, new_task, query_plans
 from rendezvous.ledger.settings import LedgerSettings
-from tests.rendezvous.ledger_harness import ALICE, World, new_task, query_plans
 
 JOB = "019505f5-5c00-7000-8000-000000000000"
 OTHER = "019505f5-5c00-7000-8000-000000000001"

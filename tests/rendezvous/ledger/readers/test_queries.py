@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, BOB, CID, World, new_task, query_plans
 from rendezvous.ledger.models.admin_ops import Enrol, PutInvite, PutKey, Revoke, Revoked
 from rendezvous.ledger.models.ops import LeaseRef, RemoveWorker, SaveWorkerStatus, SeenWorker, Sweep
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode, Role, Status
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, new_task, query_plans
 
 
 @pytest.fixture

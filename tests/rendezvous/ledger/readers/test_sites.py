@@ -6,6 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.ledger import ALICE, World, new_task
+from harness.services.postgres import Postgres
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import FailByHand, Pause
@@ -13,8 +15,6 @@ from rendezvous.ledger.readers.hosts import DeadLetters
 from rendezvous.policy.pauses import Scope
 from swarm.errors import MalformedInput
 from swarm.model import TaskId
-from tests.postgres import Postgres
-from tests.rendezvous.ledger_harness import ALICE, World, new_task
 
 
 @pytest.fixture

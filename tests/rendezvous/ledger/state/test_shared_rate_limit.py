@@ -10,6 +10,10 @@ from pathlib import Path
 import attrs
 import pytest
 
+from harness.api import running_api
+from harness.free_port import free_port
+from harness.ledger import ALICE, BOB, NOOP, World, new_task
+from harness.services.redis_server import RedisServer, running_redis
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import ProcessPoll, Submit
@@ -19,10 +23,6 @@ from rendezvous.ledger.tasks.offers import ChooseOffers, IdleWorker
 from swarm.errors import QueueUnreachable
 from swarm.model import RefusalCode, Status
 from swarm.queue.rate_limit import TokenGrant, TokenRequest, open_rate_limiter
-from tests.free_port import free_port
-from tests.redis_server import RedisServer, running_redis
-from tests.rendezvous.api_harness import running_api
-from tests.rendezvous.ledger_harness import ALICE, BOB, NOOP, World, new_task
 
 RATE_LIMITED = LedgerSettings(host_rate_per_s=1.0, host_burst=5.0)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from harness.ledger import ALICE, CID, OTHER_CID, UNDO_AFTER_0049, World, new_task
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock
@@ -12,7 +13,6 @@ from rendezvous.ledger.state.storage_limits import SetStorageLimit, StorageLimit
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.model import RefusalCode, Status
 from tests.rendezvous.ledger.jobs.test_deletion import delete
-from tests.rendezvous.ledger_harness import ALICE, CID, OTHER_CID, UNDO_AFTER_0049, World, new_task
 
 EXCEEDED = RefusalCode.STORAGE_LIMIT_EXCEEDED
 

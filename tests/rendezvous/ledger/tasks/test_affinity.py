@@ -12,17 +12,7 @@ import attrs
 import pytest
 from sqlalchemy import insert, select
 
-from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.migrate import migrate
-from rendezvous.ledger.db.tables import contexts, egress
-from rendezvous.ledger.models.admin_ops import Quarantine
-from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, FailedItem, ProcessPoll
-from rendezvous.policy.affinity import MATURE_AFTER, MATURING_INTERVAL_S, SESSION_IDLE_S, ProfileState
-from rendezvous.policy.hours import parse_hours
-from swarm.model import Refusal, RefusalCode, Status, TaskId
-from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import (
+from harness.ledger import (
     ALICE,
     BOB,
     CID,
@@ -33,6 +23,16 @@ from tests.rendezvous.ledger_harness import (
     facts,
     new_task,
 )
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.db.tables import contexts, egress
+from rendezvous.ledger.models.admin_ops import Quarantine
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import DoneItem, FailedItem, ProcessPoll
+from rendezvous.policy.affinity import MATURE_AFTER, MATURING_INTERVAL_S, SESSION_IDLE_S, ProfileState
+from rendezvous.policy.hours import parse_hours
+from swarm.model import Refusal, RefusalCode, Status, TaskId
+from swarm.wire import Requires
 
 OSAKA = Requires(profile="osaka")
 BASKET = Requires(session="basket-7")

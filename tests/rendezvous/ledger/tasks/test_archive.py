@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from harness.ledger import ALICE, CID, World, new_task
 from rendezvous.ledger.models.ops import ArchiveTasks, ClearLanes
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import Refusal, RefusalCode, Status, TaskId
-from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task
 
 DAY_S = 86_400.0
 

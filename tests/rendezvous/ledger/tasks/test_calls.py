@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.ops import Rearm
 from rendezvous.policy.leases import MAX_CALL_LEASE_S, call_lease_s
@@ -12,7 +13,6 @@ from rendezvous.policy.order import AGEING_S
 from rendezvous.policy.retry import longest_call_hold_s
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.tasks import MAX_CALL_RUN_S, NO_HOST
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 
 KINDS = frozenset({"noop", "fn.one", "fn.two"})
 FACTS = WorkerFacts(kinds=KINDS)

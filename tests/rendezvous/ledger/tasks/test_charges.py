@@ -6,6 +6,7 @@ import attrs
 import pytest
 import trio
 
+from harness.ledger import ALICE, BOB, CID, FAST, NOOP, START, World, new_task
 from rendezvous.api.dispatch.poll import grant_of
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
@@ -19,7 +20,6 @@ from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, START, World, new_task
 
 RATE_PER_S, BURST = 2.0, 5.0
 SITE = "shop.test"

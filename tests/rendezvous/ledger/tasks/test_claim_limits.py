@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerFacts
 from swarm.model import RefusalCode
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, new_task
 
 
 @pytest.fixture

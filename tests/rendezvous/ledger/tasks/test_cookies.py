@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from harness.ledger import ALICE, BOB, World, new_task
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.tasks.cookies import MAX_BYTES, SaveCookies
 from rendezvous.ledger.tasks.request_options import SECRET_RETENTION_S
 from swarm.model import RefusalCode
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, CID, DAVE, World, check_consistency, new_task
 from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.models.admin_ops import LiftQuarantine, Quarantine
 from rendezvous.ledger.models.base import WorkerFacts
@@ -13,7 +14,6 @@ from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, DAVE, World, check_consistency, new_task
 
 KINDS = frozenset({"fn.one", "fn.two", "fn.local", "fn.code"})
 FACTS = WorkerFacts(kinds=KINDS)

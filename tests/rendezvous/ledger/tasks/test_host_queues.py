@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from harness.ledger import ALICE, BOB, FAST, NOOP, World, check_consistency, facts, new_task
 from rendezvous.ledger import admin, sweep
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
@@ -19,7 +20,6 @@ from rendezvous.ledger.tasks import claimants, host_queues, scheduler, slow_host
 from rendezvous.policy.eligibility import decide
 from swarm.model import RefusalCode, Status
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, NOOP, World, check_consistency, facts, new_task
 
 
 @pytest.fixture

@@ -3,10 +3,10 @@
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, BOB, CID, new_task
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import MAX_CALL_RUN_S
 from tests.rendezvous.ledger.tasks.test_calls import FACTS, NO_URLS, world
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, new_task
 
 __all__ = ["world"]
 

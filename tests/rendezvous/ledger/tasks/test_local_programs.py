@@ -9,11 +9,11 @@ import attrs
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, BOB, FAST, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SetHostPace
 from rendezvous.policy.programs import LocalProgram, LocalPrograms
 from rendezvous.policy.rate_limit import HOST_BURST
-from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, World, check_consistency, new_task
 
 TASKS = 20
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, NOOP, World
 from rendezvous.ledger.models.ops import ProcessPoll, SetHostPace
 from rendezvous.ledger.tasks.offers import ChooseOffers, IdleWorker
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import ALICE, BOB, NOOP, World
 
 
 @pytest.fixture

@@ -9,12 +9,12 @@ from pathlib import Path
 import attrs
 import pytest
 
+from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, SetHostPace
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.order import AGEING_S
 from swarm.model import Refusal, RefusalCode, Status, TaskId
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
 
 
 @pytest.fixture

@@ -10,13 +10,7 @@ from unittest.mock import patch
 import attrs
 import pytest
 
-from rendezvous.ledger.models.admin_ops import Quarantine, SetAntiAffinity
-from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import FailedItem, HoldHost, LeaseRef, ProcessPoll, SetHostPace
-from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.quarantine import QUARANTINE_S
-from swarm.model import Refusal, RefusalCode, Status, TaskId
-from tests.rendezvous.ledger_harness import (
+from harness.ledger import (
     ALICE,
     BOB,
     CAROL,
@@ -28,6 +22,12 @@ from tests.rendezvous.ledger_harness import (
     facts,
     new_task,
 )
+from rendezvous.ledger.models.admin_ops import Quarantine, SetAntiAffinity
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import FailedItem, HoldHost, LeaseRef, ProcessPoll, SetHostPace
+from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.quarantine import QUARANTINE_S
+from swarm.model import Refusal, RefusalCode, Status, TaskId
 
 #: alice and carol share a network.
 NETWORKS = {ALICE: "192.0.2.0/24", BOB: "198.51.100.0/24", CAROL: "192.0.2.0/24", DAVE: "203.0.113.0/24"}

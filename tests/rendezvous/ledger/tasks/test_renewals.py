@@ -2,6 +2,7 @@
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CID, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, Rearm
 from rendezvous.ledger.settings import LedgerSettings
@@ -12,7 +13,6 @@ from swarm.model import RefusalCode, Status
 from swarm.wire import Requires
 from swarm.wire.tasks import MAX_CALL_RUN_S
 from tests.rendezvous.ledger.tasks.test_calls import FACTS, NO_URLS, world
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, new_task
 
 __all__ = ["world"]
 

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 import uuid_utils
 
+from harness.ledger import ALICE, World, check_consistency, new_task
 from rendezvous.crawler.quality.field_guard import CATCH_UP_TIMEOUT_S, POLL_S
 from rendezvous.ledger.models.ops import LeaseRef, Submit
 from rendezvous.ledger.tasks.request_options import SECRET_RETENTION_S, HoldsProxy
 from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions, TaskBody
-from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 PROXY = "http://proxy.example"
 OPTIONS = RequestOptions(proxy=PROXY, headers={"Authorization": "s3cret"})

@@ -6,12 +6,12 @@ from collections import Counter
 import msgspec
 import pytest
 
+from harness.ledger import ALICE, BOB, CID, World, check_consistency, new_task
 from rendezvous.ledger.core_limits import SetCoreLimit
 from rendezvous.ledger.models.base import WorkerFacts
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
 from swarm.wire.workers import NO_RESOURCES, Resources
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, check_consistency, new_task
 
 LARGE = WorkerFacts(kinds=frozenset({"fn.one"}), resources=Resources(4, 8000, 1))
 SMALL = msgspec.structs.replace(LARGE, resources=Resources(2, 8000, 0))

@@ -2,12 +2,12 @@
 
 from msgspec.structs import replace
 
+from harness.ledger import ALICE, BOB, UNDO_AFTER_0050, World
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.workers import Resources
 from tests.rendezvous.ledger.tasks.test_calls import FACTS, submit_calls, world
-from tests.rendezvous.ledger_harness import ALICE, BOB, UNDO_AFTER_0050, World
 
 __all__ = ["world"]
 

@@ -8,6 +8,8 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, World, check_consistency, facts, new_task
+from harness.services.postgres import Postgres
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.models.admin_ops import Pause, Resume
@@ -17,8 +19,6 @@ from rendezvous.ledger.tasks import slow_hosts
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S
 from swarm.model import Refusal, RefusalCode, TaskId
-from tests.postgres import Postgres
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, World, check_consistency, facts, new_task
 
 EIGHT_SLOTS = facts(slots=8)
 

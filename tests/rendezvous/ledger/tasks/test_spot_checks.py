@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 import pytest
 
+from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, ProcessPoll
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.spot_checks import BAN_S, WINDOW_S
 from swarm.model import Refusal, RefusalCode, Settle, Status
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 
 PAYER = "0x" + "9" * 40
 REWARD = 10**15

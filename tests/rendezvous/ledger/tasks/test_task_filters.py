@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
+from harness.ledger import ALICE, BOB, World, check_consistency, facts, new_task
 from rendezvous.ledger.models.ops import PollResult
 from rendezvous.ledger.tasks import scheduler
 from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import Status
 from swarm.wire.workers import TaskFilter
-from tests.rendezvous.ledger_harness import ALICE, BOB, World, check_consistency, facts, new_task
 
 
 @pytest.fixture

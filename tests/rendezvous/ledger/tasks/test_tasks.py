@@ -7,6 +7,18 @@ from collections.abc import Iterator
 import pytest
 import uuid_utils
 
+from harness.ledger import (
+    ALICE,
+    BOB,
+    CAROL,
+    CID,
+    DAVE,
+    NOOP,
+    OTHER_CID,
+    World,
+    check_consistency,
+    new_task,
+)
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     Cancel,
@@ -21,18 +33,6 @@ from rendezvous.ledger.models.ops import (
     TaskOutcome,
 )
 from swarm.model import Refusal, RefusalCode, Status, Via
-from tests.rendezvous.ledger_harness import (
-    ALICE,
-    BOB,
-    CAROL,
-    CID,
-    DAVE,
-    NOOP,
-    OTHER_CID,
-    World,
-    check_consistency,
-    new_task,
-)
 
 
 @pytest.fixture

@@ -21,6 +21,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from sqlalchemy import text
 
+from harness.ledger import ALICE, BOB, CAROL, CID, NOOP, OTHER_CID, World, check_consistency, new_task
+from harness.services.postgres import Postgres
 from rendezvous.ledger.models.admin_ops import (
     FailByHand,
     LiftQuarantine,
@@ -52,8 +54,6 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.leases import MIN_LEASE_S
 from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, TRANSITIONS, Actor, Reason, Refusal, RefusalCode, Status, Transition, is_retryable
-from tests.postgres import Postgres
-from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, NOOP, OTHER_CID, World, check_consistency, new_task
 
 WORKERS: Final = (ALICE, BOB, CAROL)
 HOSTS: Final = ("one.test", "two.test")

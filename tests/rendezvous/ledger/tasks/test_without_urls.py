@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
+from harness.ledger import ALICE, BOB, FAST, World, check_consistency, facts, new_task
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.policy.retry import FORGIVEN_LOSSES
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.workers import TaskFilter
-from tests.rendezvous.ledger_harness import ALICE, BOB, FAST, World, check_consistency, facts, new_task
 
 LIMITED = attrs.evolve(FAST, host_rate_per_s=0.001, host_burst=1.0, swarm_rate_per_s=0.001, swarm_burst=1.0)
 

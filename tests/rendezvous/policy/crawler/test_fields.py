@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from harness.simulation.field_sites import pages_until_warning
 from rendezvous.policy.crawler.field_counts import FieldCounts
 from rendezvous.policy.crawler.fields import (
     EMPTY,
@@ -15,7 +16,6 @@ from rendezvous.policy.crawler.fields import (
     type_letter,
     url_pattern,
 )
-from tests.simulation.field_sites import pages_until_warning
 
 SEEDS = range(20)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.cli.crawling.submit import Token
 from swarm.cli.jobs.watch import watch_job
 from swarm.client import Client
@@ -26,7 +27,6 @@ from swarm.jobs.runner import open_run
 from swarm.wire import NewTask
 from tests.command import CommandResult, Swarm
 from tests.fake_api import KEY, FakeApi
-from tests.patience import TEST_TIMEOUT_S
 
 FORBIDDEN = (403, {"code": "forbidden", "message": "not now"})
 

@@ -19,6 +19,7 @@ import msgspec
 import orjson
 import pytest
 
+from harness.services.kubo import Kubo, running_kubo
 from swarm.api.content import measure_result
 from swarm.content.car import encode_car, read_car
 from swarm.content.cid import MAX_BLOCK_BYTES, build, raw_cid
@@ -35,7 +36,6 @@ from swarm.storage.car_file import CarFile
 from swarm.wire import decode, encode
 from tests.command import Swarm
 from tests.fake_api import WORKER, FakeApi
-from tests.kubo import Kubo, running_kubo
 
 pytestmark = pytest.mark.xdist_group("archive_files")
 

@@ -19,13 +19,13 @@ from pathlib import Path
 import httpx
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import rows_of
 from swarm.errors import ApiUnreachable
 from tests.command import Swarm
 from tests.fake_api import KEY, FakeApi
-from tests.patience import TEST_TIMEOUT_S
 
 #: Restore the default signal handlers, which a test run in the background may have inherited as ignored.
 RESET_SIGNALS = "import signal as s; s.signal(s.SIGINT, s.default_int_handler); s.signal(s.SIGHUP, s.SIG_DFL)"

@@ -8,11 +8,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.tied import tied
 from swarm.errors import MalformedInput
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.content.serialization import fuzz
 from tests.swarm.content.serialization.samples import CODEC, FRAME, encode
-from tests.tied import tied
 
 RESULT = ["result", [None], [0], 0]
 

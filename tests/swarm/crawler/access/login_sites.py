@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl
 
 import attrs
 
-from tests.sites import redirect, reply
+from harness.sites import redirect, reply
 
 PASSWORD = "hunter2"
 NAME, SECRET = "<input name=user>", "<input type=password name=pw>"

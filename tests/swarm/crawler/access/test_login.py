@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from harness.sites import certificate, open_site, redirect, reply
 from swarm.crawler.access.direct import log_in_directly
 from swarm.crawler.extract.login_page import read_login_page
 from swarm.crawler.extract.parse import open_response
@@ -11,7 +12,6 @@ from swarm.web.capture import TaskFailed
 from swarm.web.fetcher import FetchSettings
 from swarm.web.gate import Gate
 from swarm.wire import Login, RequestOptions
-from tests.sites import certificate, open_site, redirect, reply
 from tests.swarm.crawler.access.login_sites import FAILURES, NAME, NOISES, PASSWORD, SECRET, SUCCESSES, Shop, html
 
 VERIFIED, UNVERIFIED = "verified", "unverified"

@@ -17,10 +17,10 @@ import time
 
 import trio
 
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import open_site, redirect
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import open_site, redirect
+from harness.tied import tied
 from tests.swarm.crawler.browser.harness import PROGRAM, open_renderer, page, script
-from tests.tied import tied
 
 #: The test's guard allows only 127.0.0.1.
 MOCK_HOST = "127.0.0.2"

@@ -10,6 +10,8 @@ import attrs
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import reply
 from swarm.crawler.browser.model import BrowserSettings, RenderOptions
 from swarm.crawler.browser.pool import Browser, open_browser
 from swarm.process.browser import find_browser
@@ -18,8 +20,6 @@ from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.web.gate import OPEN
 from swarm.web.own_request import PLAIN
 from swarm.wire import RobotsAnswer
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import reply
 
 #: Set TEST_BROWSER=chromium to run the tests with another browser.
 PROGRAM = os.environ.get("TEST_BROWSER", "chromium-headless-shell")

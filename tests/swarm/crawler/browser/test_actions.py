@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import struct
 
-from tests.sites import open_site, reply
+from harness.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
 
 LIST = """

@@ -6,7 +6,7 @@ import json
 
 import trio
 
-from tests.sites import open_site, reply
+from harness.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
 
 PRELUDE = """

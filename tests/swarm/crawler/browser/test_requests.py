@@ -4,6 +4,7 @@ import gzip
 
 import pytest
 
+from harness.sites import open_site, redirect, reply
 from swarm.crawler.browser.model import JsonResponse
 from swarm.crawler.browser.problems import Problems, Severity
 from swarm.model import Reason
@@ -11,7 +12,6 @@ from swarm.web.capture import TaskDeclined, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.gate import Gate
 from swarm.wire import RequestOptions
-from tests.sites import open_site, redirect, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, script, select
 
 

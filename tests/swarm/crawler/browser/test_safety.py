@@ -12,20 +12,20 @@ from pathlib import Path
 import pytest
 import trio
 
+from harness.network.netns import new_namespace
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import command
+from harness.sites import open_site, reply
+from harness.tied import tied
 from swarm.crawler.browser.pool import verify_browser
 from swarm.errors import ConfigurationError
 from swarm.process.browser import find_browser
 from swarm.process.settings import load
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.start import _validate_settings
-from tests.acceptance.harness import command
-from tests.acceptance.netns import new_namespace
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline, find_descendants, list_processes
-from tests.sites import open_site, reply
 from tests.swarm.crawler.browser import escape
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
-from tests.tied import tied
 
 REPOSITORY = Path(__file__).parents[4]
 DROP_IN = "deploy/swarm-worker-render.conf"

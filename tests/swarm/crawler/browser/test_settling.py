@@ -5,10 +5,10 @@ from functools import partial
 
 import trio
 
+from harness.sites import open_site, reply
 from swarm.crawler.browser.interception import MAX_THROTTLED_REQUESTS
 from swarm.model import Reason
 from swarm.web.gate import Gate
-from tests.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, script, select
 
 

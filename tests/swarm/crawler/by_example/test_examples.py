@@ -3,10 +3,10 @@
 import pytest
 
 import swarm as swarm_package
+from harness.sites import open_site, reply
 from swarm.crawler.by_example.job import learn_selectors
 from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
 from swarm.web.own_request import read_options
-from tests.sites import open_site, reply
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 EXAMPLES = {"name": "GREEN TEA", "price": "12.50"}

@@ -4,13 +4,13 @@ import json
 
 import pytest
 
+from harness.sites import open_site, reply
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.crawler.by_example.job import learn_selectors
 from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.links.scope import matches
-from tests.sites import open_site, reply
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}

@@ -1,9 +1,9 @@
 """A learned row selector keeps the records that lack a field on later pages, or a warning says that it may not."""
 
+from harness.sites import open_site, reply
 from swarm.crawler.by_example.job import learn_selectors
 from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.definition import JobDefinition
-from tests.sites import open_site, reply
 
 NAMES = [f"{colour} {thing}" for colour in ("Amber", "Green", "White", "Black") for thing in ("pot", "cup", "jar")]
 CATEGORIES = "".join(f"<li class=item><h3>{name}</h3></li>" for name in ("Teas", "Gifts"))

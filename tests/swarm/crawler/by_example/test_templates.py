@@ -5,6 +5,7 @@ import zlib
 
 import pytest
 
+from harness.sites import open_site, redirect, reply
 from swarm.content.steps import TEMPLATES, get_row_selector
 from swarm.crawler.by_example.auto import add_templates
 from swarm.crawler.by_example.job import learn_selectors
@@ -13,7 +14,6 @@ from swarm.crawler.extract.parse import extract, open_response
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.links.scope import matches
 from swarm.wire import KindSupport
-from tests.sites import open_site, redirect, reply
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from harness.sites import head, open_site, reply
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.outlinks import Outlinks
@@ -16,7 +17,6 @@ from swarm.crawler.parsing.parser import open_parser
 from swarm.executors.base import TaskFailed, Tools
 from swarm.web.fetcher import FetchSettings
 from swarm.wire import TaskBody
-from tests.sites import head, open_site, reply
 
 SELECTORS = {"extract": {"title": "h1::text"}, "depth": 1}
 

@@ -2,13 +2,13 @@
 
 import trio
 
+from harness.sites import open_site, reply
 from swarm.crawler.executors.direct import RateGate, open_direct_site
 from swarm.crawler.executors.render import RenderSpec
 from swarm.crawler.parsing.parser import open_parser
 from swarm.web.fetcher import FetchSettings
 from swarm.web.gate import Gate
 from swarm.web.own_request import PLAIN
-from tests.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import page, select
 
 

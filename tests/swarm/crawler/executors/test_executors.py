@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.sites import Page, open_site, redirect, reply
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, decode_manifest, encode_manifest
 from swarm.crawler.executors.crawl import Crawl
 from swarm.crawler.executors.fetch import Fetch
@@ -19,8 +21,6 @@ from swarm.executors.registry import kinds, load_executors
 from swarm.model import is_retryable
 from swarm.web.fetcher import FetchSettings, open_fetcher
 from swarm.wire import RobotsAnswer, TaskBody
-from tests.patience import TEST_TIMEOUT_S
-from tests.sites import Page, open_site, redirect, reply
 
 ALICE = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"
 TASK_ID = "0192d3a0-0000-7000-8000-000000000001"

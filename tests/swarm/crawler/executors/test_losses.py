@@ -5,6 +5,7 @@ import zlib
 
 import msgspec
 
+from harness.sites import open_site, reply
 from swarm.content.cid import raw_cid
 from swarm.content.losses import LossCode, LossLog
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -19,7 +20,6 @@ from swarm.executors.base import Tools
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings
 from swarm.wire import TaskBody
-from tests.sites import open_site, reply
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 URLS = b"http://shop.example/1\nhttp://shop.example/2\nhttp://shop.example/345\n"

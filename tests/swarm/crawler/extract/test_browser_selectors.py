@@ -11,10 +11,10 @@ import subprocess
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.selectors import read_selector
 from swarm.process.browser import find_browser
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.crawler.browser.harness import PROGRAM
 
 #: Set SELECTOR_SEED to try other cases.

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 import pytest
 
+from harness.tied import tied
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.values import number_in
-from tests.tied import tied
 
 #: Each locale with its currency.
 _PAIRS = """

@@ -25,6 +25,8 @@ from moto.server import ThreadedMotoServer
 from warcio.archiveiterator import ArchiveIterator
 from warcio.cli import main as warcio
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.services.postgres import Postgres
 from swarm.client import Client
 from swarm.content.manifest import Manifest, ResponseHead, UrlOutcome, encode_manifest
 from swarm.crawler.outputs.formats import write_rows
@@ -32,8 +34,6 @@ from swarm.crawler.outputs.warc import surt_key
 from swarm.outputs import save
 from tests.command import Swarm
 from tests.fake_api import KEY, WORKER, FakeApi
-from tests.patience import TEST_TIMEOUT_S
-from tests.postgres import Postgres
 
 PROGRAM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 #: More than two pages of the API's result list.

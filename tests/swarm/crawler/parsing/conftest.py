@@ -1,6 +1,6 @@
 import pytest
 
-from tests.forked_parsers import SERVER_VARIABLE
+from harness.forked_parsers import SERVER_VARIABLE
 
 
 @pytest.fixture(autouse=True)

@@ -11,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.crawler.executors.scrape import Scrape
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.hints import ScriptSigns
@@ -24,7 +25,6 @@ from swarm.wire import TaskBody
 from swarm.worker.dispatch import Counters
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.tools import tools_for
-from tests.patience import TEST_TIMEOUT_S
 from tests.process_state import Baseline
 
 TITLE = {"title": "h1::text"}

@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
 from rendezvous.crawler.page_parser import PageParser
 from rendezvous.crawler.preview import Preview, Previews
 from swarm.crawler.parsing.parser import open_parser
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.crawler.parsing.test_parser_process import extract, page
 
 BREAK_INSTALLATION_AND_PARSE = """

@@ -2,12 +2,12 @@
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.content.manifest import ContentRef, Rendering, UrlOutcome
 from swarm.crawler.extract.page_hints import PageHints, list_hints
 from swarm.crawler.extract.parse import open_page
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.samples import read_hints
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 SCRIPT = '<script src="/site.js"></script>'

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.file_archive import Action
 from swarm.dropin.files import changes, kept, writing
 from swarm.errors import SwarmError
 from swarm.process import platform
-from tests.package_index import write_files
 from tests.swarm.dropin.files.test_returned import pack, read_tree, receive
 
 TRACED = {module.__file__ for module in (kept, writing, platform)}

@@ -16,6 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.call_reports import encode_report
 from swarm.content.environment import EnvironmentReport, Kind
 from swarm.content.file_archive import Action, Entry, find_entry, read_archive
@@ -32,7 +33,6 @@ from swarm.dropin.resuming.records import OWN_PREFIX, Sent
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import Status
 from swarm.process.retention import KEPT_S
-from tests.package_index import write_files
 
 
 def pack(path, content=b"", action=Action.FILE, old=None, **fields):

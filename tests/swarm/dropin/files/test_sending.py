@@ -6,12 +6,12 @@ import subprocess
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout, check_paths
 from swarm.dropin.files.snapshot import Snapshot
 from swarm.dropin.files.tracking import Tracker
 from swarm.errors import ConfigurationError
-from tests.package_index import write_files
 
 KEY = "-----BEGIN PRIVATE KEY-----\nSECRET"
 

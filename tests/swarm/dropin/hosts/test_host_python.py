@@ -7,10 +7,10 @@ import tarfile
 
 import pytest
 
+from harness.sites import open_site, reply
 from swarm.dropin.hosts import archives
 from swarm.dropin.hosts.downloads import locate_cache
 from swarm.dropin.hosts.shell import HostError
-from tests.sites import open_site, reply
 
 PYTHON = archives.describe_python("3.11", archives.Platform("aarch64", 36))
 

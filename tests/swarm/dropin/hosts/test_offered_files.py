@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.cid import is_raw, links
 from swarm.content.file_uses import Use, build_key
 from swarm.content.layout import Layout
@@ -22,7 +23,6 @@ from swarm.functions.fetching import mirror
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.fetching.predictions import predict_paths
 from swarm.functions.file_events import Operation
-from tests.package_index import write_files
 
 PASSWORD = "k3Jx9QmZ7vTb2LwP5nRd"
 KEY = "-----BEGIN OPENSSH PRIVATE KEY-----\n" + "b3BlbnNzaC1rZXktdjEAAAAABG5vbmUAAAAEbm9uZQ" * 3

@@ -9,13 +9,13 @@ import sysconfig
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.dropin.encoding.results import pack_result, unpack_result
 from swarm.errors import MalformedInput
 from swarm.privacy.known import INITIAL_VARIABLES
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.variables import VariableChanges
 from swarm.process.private_directories import derive_result_key
-from tests.patience import TEST_TIMEOUT_S
 
 
 @pytest.mark.parametrize(

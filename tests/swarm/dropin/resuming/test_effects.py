@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.patience import TEST_TIMEOUT_S
+from harness.patience import TEST_TIMEOUT_S
 
 #: Each way has its own pool. The first run makes half of the calls of each, and is then killed.
 PROGRAM = r"""

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.content.file_archive import find_entry
 from swarm.content.file_uses import COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY, CallUses, TaskUses, Use, build_key
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import Delivered
-from tests.package_index import write_files
 
 NOTHING = Exemptions(False, lambda *_: False, lambda _: False, lambda _: False)
 

@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
+from harness.package_index import write_files
+from harness.scene import until
 from swarm.dropin.resuming.unseen import iter_changed
-from tests.acceptance.harness import until
-from tests.package_index import write_files
 
 
 @pytest.mark.parametrize("searched", [["."], ["data/raw"], ["data/raw/a.txt"], [".", "data/raw"]])

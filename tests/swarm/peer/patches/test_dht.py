@@ -18,6 +18,8 @@ from libp2p.peer.peerinfo import PeerInfo
 from libp2p.utils.varint import encode_varint_prefixed, read_varint_prefixed_bytes_limited
 from multiaddr import Multiaddr
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import connect, eventually, open_host, open_untrusted_host
 from swarm.peer.patches import dht as dht_patches
 from swarm.peer.patches.dht import (
     IDLE_S,
@@ -31,8 +33,6 @@ from swarm.peer.patches.dht import (
     REQUESTS_PER_S,
     build_dht,
 )
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import connect, eventually, open_host, open_untrusted_host
 
 KEY = b"\x12\x20" + bytes(32)
 PING = Message(type=Message.MessageType.PING).SerializeToString()

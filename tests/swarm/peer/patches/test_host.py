@@ -31,14 +31,8 @@ from libp2p.utils.varint import decode_varint_with_size, encode_uvarint
 from multiaddr import Multiaddr
 
 import swarm.peer
-from swarm.errors import ConfigurationError
-from swarm.peer.patches import dht as dht_patches
-from swarm.peer.patches import host as host_patches
-from swarm.peer.patches.dht import build_dht
-from swarm.peer.patches.host import MAX_BUFFERED_BYTES, MAX_STREAMS_PER_PEER
-from tests.patience import TEST_TIMEOUT_S
-from tests.process_state import Baseline
-from tests.swarm.peer.harness import (
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import (
     TOPIC,
     AllowAll,
     connect,
@@ -51,6 +45,12 @@ from tests.swarm.peer.harness import (
     send_rpc,
     signed,
 )
+from swarm.errors import ConfigurationError
+from swarm.peer.patches import dht as dht_patches
+from swarm.peer.patches import host as host_patches
+from swarm.peer.patches.dht import build_dht
+from swarm.peer.patches.host import MAX_BUFFERED_BYTES, MAX_STREAMS_PER_PEER
+from tests.process_state import Baseline
 
 #: Importing libp2p triggers this warning if websockets is installed. ``pyproject.toml`` ignores it too.
 LIBP2P_WARNING_FILTER = "ignore:websockets.legacy is deprecated:DeprecationWarning"
@@ -686,7 +686,7 @@ def test_libp2p_logs_propagate_instead_of_going_to_stderr() -> None:
     program = """
         import logging, trio
         import swarm.peer.patches.host
-        from tests.swarm.peer.harness import connect, open_host
+        from harness.peers import connect, open_host
 
         async def main():
             async with open_host() as alice, open_host() as bob:
@@ -715,7 +715,7 @@ async def test_frozen_peer_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> N
         monkeypatch.setattr(host_patches, name, 0.3)
     program = """
         import trio
-        from tests.swarm.peer.harness import open_host
+        from harness.peers import open_host
 
         async def main():
             async with open_host("frozen") as host:

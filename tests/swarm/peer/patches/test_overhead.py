@@ -10,9 +10,9 @@ from libp2p.pubsub.utils import maybe_consume_signed_record
 from multiaddr import Multiaddr
 from trio.testing import wait_all_tasks_blocked
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import connect, open_host, open_untrusted_host
 from swarm.peer.patches.overhead import EagerLock
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import connect, open_host, open_untrusted_host
 
 
 async def test_lock_admits_one_task_at_a_time() -> None:

@@ -14,9 +14,9 @@ from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 from multiaddr import Multiaddr
 
+from harness.peers import connect, open_host, seed_of
 from swarm.peer.patches import peerstore
 from swarm.peer.patches.peerstore import MAX_ADDRESSES, MAX_PROTOCOLS, HardenedPeerStore
-from tests.swarm.peer.harness import connect, open_host, seed_of
 
 REMOTE_PEER = ID(b"\x00\x02no")
 ADDRESS = Multiaddr("/ip4/192.0.2.1/tcp/1")

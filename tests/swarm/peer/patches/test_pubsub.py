@@ -14,9 +14,9 @@ from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 from multiaddr import Multiaddr
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import TOPIC, connect, eventually, open_pubsub
 from swarm.peer.patches.pubsub import MESH_PROTOCOL, HardenedPubsub
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import TOPIC, connect, eventually, open_pubsub
 
 
 def connections(host: BasicHost, peer: ID) -> list[INetConn]:

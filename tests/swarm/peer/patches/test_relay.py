@@ -14,10 +14,10 @@ from libp2p.relay.circuit_v2.pb.circuit_pb2 import HopMessage, PeerId
 from libp2p.relay.circuit_v2.protocol import PROTOCOL_ID
 from libp2p.relay.circuit_v2.utils import read_delimited_msg, write_delimited_msg
 
+from harness.peers import connect, eventually, open_host
 from swarm.peer.patches import relay as relay_module
 from swarm.peer.patches.host import is_circuit
 from swarm.peer.patches.relay import CIRCUIT_BYTES, Relay, RelayClient
-from tests.swarm.peer.harness import connect, eventually, open_host
 
 
 @attrs.frozen

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.content.cid import LEAF_BYTES
 from swarm.errors import StoreFull
 from swarm.executors.base import TaskDeferred, TaskFailed
@@ -18,7 +19,6 @@ from swarm.storage.blocks import BlockStore
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.traffic import MonthlyCap, Traffic
-from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.worker.inputs.harness import Worker, generate
 
 DATA = generate(3)

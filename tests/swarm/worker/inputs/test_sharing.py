@@ -12,14 +12,14 @@ import pytest
 import trio
 import trio.testing
 
+from harness.patience import TEST_TIMEOUT_S
+from harness.peers import config, eventually
 from swarm.content.cid import build, is_raw
 from swarm.errors import UnreachableError
 from swarm.model import Cid
 from swarm.peer.node import Peer, open_peer
 from swarm.protocol.inputs import PERMIT_TTL_S, Availability, Permit, sign_permit
 from swarm.worker.inputs.sharing import InputServer
-from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import config, eventually
 from tests.swarm.worker.inputs.harness import KEY_ID, SWARM_SEED, Worker, generate
 
 DATA = generate(6)

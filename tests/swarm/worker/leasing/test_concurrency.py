@@ -15,6 +15,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.sites import open_site, reply
 from rendezvous.policy.claim_limits import is_host_full
 from swarm.executors.registry import load_executors
 from swarm.process.settings import load
@@ -30,7 +31,6 @@ from swarm.worker.leasing.poll import expire_leases, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.wake import Wake
-from tests.sites import open_site, reply
 from tests.swarm.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import done, grant, task_id
 

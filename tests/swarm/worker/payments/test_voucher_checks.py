@@ -13,6 +13,7 @@ import pytest
 import trio
 from eth_account import Account as EthAccount
 
+from harness.patience import TEST_TIMEOUT_S
 from swarm.content.cid import parse_cid, raw_cid
 from swarm.errors import StoreFull
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, sign_voucher
@@ -22,7 +23,6 @@ from swarm.wire import EthereumSettings, TaskBody
 from swarm.worker.payments.earnings import Earnings, account_of, open_earnings
 from swarm.worker.payments.voucher_checks import Account, Expected, Objection, VerifiedVoucher, check_voucher
 from swarm.worker.payments.voucher_store import open_voucher_store, read_voucher_store
-from tests.patience import TEST_TIMEOUT_S
 
 REWARD = 10**15
 

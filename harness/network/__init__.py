@@ -1,0 +1,1 @@
+"""Separate machines in network namespaces, and the faults between them."""
