@@ -10,8 +10,8 @@ WORKDIR /src
 RUN SWARM_VENV=/opt/swarm scripts/setup \
     && /opt/swarm/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir /wheel . \
     && /opt/swarm/bin/uv pip sync --python /opt/swarm --require-hashes --compile-bytecode locks/root.txt \
-    && /opt/swarm/bin/python -m pip install --no-deps /wheel/*.whl \
-    && /opt/swarm/bin/python -m pip uninstall --yes pip
+    && /opt/swarm/bin/uv pip install --python /opt/swarm --no-deps --compile-bytecode /wheel/*.whl \
+    && /opt/swarm/bin/uv pip uninstall --python /opt/swarm pip
 
 FROM debian:13-slim
 RUN apt-get update \

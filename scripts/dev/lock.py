@@ -24,6 +24,7 @@ LOCKS = {
     "demo": [*ROOT_ARGUMENTS, "--extra=demo"],
     "root": ROOT_ARGUMENTS,
     "build": ["--group", f"{PROJECT.name}:build", "--constraint", "locks/dev.txt"],
+    "conda": ["--group", f"{PROJECT.name}:conda"],
     "slither": ["--group", f"{PROJECT.name}:slither"],
 }
 #: The oldest supported Python. Newer versions get the same pins (``--universal``).

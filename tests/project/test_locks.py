@@ -84,7 +84,7 @@ def test_suggested_commands_use_the_same_override_as_the_locks() -> None:
     assert [str(item) for item in OVERRIDES.values()] == [FASTECDSA_OVERRIDE]
 
 
-@pytest.mark.parametrize("script", ["scripts/setup", "scripts/contract/slither"])
+@pytest.mark.parametrize("script", ["scripts/dev/installer.py", "scripts/contract/slither"])
 def test_installs_from_locks_use_no_deps(script: str) -> None:
     installs = [line for line in (ROOT / script).read_text().splitlines() if "--require-hashes" in line]
     assert installs

@@ -1,89 +1,134 @@
-"""``scripts/setup``, with a fake Python and pip because a real installation takes minutes."""
+"""The installation scripts, with a fake Python and uv. ``scripts/checks/ordinary_user`` runs a real installation."""
 
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from swarm.process.extras import LIBP2P_VERSION
+
 ROOT = Path(__file__).parents[2]
-FAKE_PYTHON = """#!/bin/sh
-echo "$@" >>"{calls}"
-case " $* " in *"{broken}"*) echo "no such package" >&2; exit 1;; esac
+#: It runs the installer itself with a real Python, and only logs the installer's commands.
+FAKE_PROGRAM = """#!/bin/sh
+case "$*" in
+  *installer.py*) exec "{python}" "$@" ;;
+  *"print(sys.version)"*) echo {version} ;;
+  *WHEEL_PKG_DIR*) echo "$SWARM_VENV" ;;
+  *"${{BROKEN:-nothing at all}}"*) echo "no such package" >&2; exit 1 ;;
+  *) echo "$0 $*" >>"$SWARM_VENV/calls" ;;
+esac
 """
+LIBP2P = f"lib/python3.11/site-packages/libp2p-{LIBP2P_VERSION}.dist-info"
+
+
+def write_program(path: Path, version: str = "3.11.0") -> Path:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(FAKE_PROGRAM.format(python=sys.executable, version=version))
+    path.chmod(0o755)
+    return path
+
+
+def add_to_cache(venv: Path, binary: str, package: str, version: str) -> Path:
+    path = write_program(venv / "task-swarm" / binary, version)
+    write_program(path.parents[1] / f"conda-meta/{package}-{version}-0.json")
+    return path
 
 
 @pytest.fixture
 def venv(tmp_path: Path) -> Path:
-    """An environment whose Python only logs its arguments."""
-    (tmp_path / "bin").mkdir()
-    (tmp_path / "bin" / "swarm").touch(mode=0o755)
-    install_fake_python(tmp_path)
+    """A fake environment, which is also the cache."""
+    for name in ("python", "uv", "swarm", "activate"):
+        write_program(tmp_path / "bin" / name)
+    (tmp_path / LIBP2P).mkdir(parents=True)
+    (tmp_path / "pip-1.whl").touch()
     return tmp_path
 
 
-def install_fake_python(venv: Path, *, broken: str = "nothing at all") -> None:
-    python = venv / "bin" / "python"
-    python.write_text(FAKE_PYTHON.format(calls=venv / "calls", broken=broken))
-    python.chmod(0o755)
+def run(venv: Path, command: str = "setup", **variables: str) -> subprocess.CompletedProcess[str]:
+    environment = {"PATH": os.environ["PATH"], "SWARM_VENV": str(venv), "XDG_CACHE_HOME": str(venv)}
+    environment |= {"PIP_INDEX_URL": (venv / "index").as_uri(), "PIP_CONFIG_FILE": os.devnull, **variables}
+    arguments = f"scripts/{command}".split()
+    return subprocess.run(arguments, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
-def setup(venv: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [ROOT / "scripts" / "setup", "root"],
-        env={**os.environ, "SWARM_VENV": str(venv)},
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+def test_concurrent_setups_install_once_and_the_others_are_silent(venv: Path) -> None:
+    with ThreadPoolExecutor() as threads:
+        results = list(threads.map(run, [venv] * 3))
+
+    assert [result.returncode for result in results] == [0, 0, 0]
+    steps = [line.split()[0] for result in results for line in (result.stdout + result.stderr).splitlines()]
+    assert steps == ["installing", "installing", "installing", "ready:"]
+    assert "-m compileall -q swarm rendezvous\n" in (venv / "calls").read_text()
 
 
-def test_setup_prints_each_step_and_is_silent_when_up_to_date(venv: Path) -> None:
-    result = setup(venv)
-    assert result.returncode == 0, result.stderr
-    steps = [line.split()[0] for line in result.stderr.splitlines()]
-    assert steps == ["installing", "installing", "installing", "compiling", "ready:"]
-
-    again = setup(venv)
-    assert (again.returncode, again.stdout + again.stderr) == (0, "")
-
-
-def test_setup_compiles_the_project(venv: Path) -> None:
-    setup(venv)
-    assert "-m compileall -q swarm rendezvous" in (venv / "calls").read_text().splitlines()
+def test_setup_installs_again_only_if_something_is_missing(venv: Path) -> None:
+    run(venv, "setup demo")
+    assert run(venv, "setup worker").stderr == ""
+    assert "ready:" in run(venv, "setup dev").stderr
+    shutil.rmtree(venv / LIBP2P)
+    assert "ready:" in run(venv).stderr
 
 
 def test_setup_succeeds_in_read_only_checkout(venv: Path) -> None:
-    install_fake_python(venv, broken="compileall")
-    result = setup(venv)
+    result = run(venv, BROKEN="compileall")
     assert result.returncode == 0
     assert "start-up will be slower" in result.stderr
 
 
-def test_failed_setup_reports_the_error_and_can_be_retried(venv: Path) -> None:
-    install_fake_python(venv, broken="locks/root.txt")
-    failed = setup(venv)
+def test_failed_setup_stops_the_demo_and_can_be_retried(venv: Path) -> None:
+    failed = run(venv, "demo", BROKEN="locks/demo.txt")
     assert failed.returncode == 1
     assert "no such package" in failed.stderr
     assert f"full log: {venv}/pip.log" in failed.stderr
+    assert "demo.py" not in (venv / "calls").read_text()
 
-    install_fake_python(venv)
-    assert setup(venv).returncode == 0
-
-
-def test_setup_explains_that_libp2p_needs_an_older_python(venv: Path) -> None:
-    install_fake_python(venv, broken="< (3, 14)")
-    result = setup(venv)
-    assert result.returncode == 0, result.stderr
-    assert "PYTHON=python3.13 scripts/setup root" in result.stderr
+    assert "ready:" in run(venv, "demo").stderr
+    assert "demo.py" in (venv / "calls").read_text()
 
 
-def test_help_prints_usage() -> None:
-    result = subprocess.run(
-        [ROOT / "scripts" / "setup", "--help"], capture_output=True, text=True, timeout=60, check=True
-    )
-    assert "Usage: scripts/setup [root|demo|dev]" in result.stdout
-    assert "set -euo" not in result.stdout
+def test_setup_replaces_a_python_that_cannot_run_libp2p(venv: Path) -> None:
+    supported = add_to_cache(venv, "python-3.13/bin/python", "python", "3.13.1")
+    result = run(venv, PYTHON=str(write_program(venv / "bin/python", "3.14.0")))
+    assert "the environment will use 3.13" in result.stderr
+    assert f"{supported} -I -m venv" in (venv / "calls").read_text()
+
+
+def test_downloaded_pip_must_match_the_lock(venv: Path) -> None:
+    (venv / "pip-1.whl").unlink()
+    version = (ROOT / "locks/build.txt").read_text().partition("\npip==")[2].split()[0]
+    wheel = write_program(venv / f"index/pip-{version}-py3-none-any.whl")
+    result = run(venv, PIP_INDEX_URL=f'data:,<a href="{wheel.as_uri()}">')
+    assert result.returncode == 1
+    assert "does not match its hash" in result.stderr
+
+
+def test_kubo_in_the_cache_is_used_unless_its_installation_was_interrupted(venv: Path) -> None:
+    ipfs = add_to_cache(venv, "kubo/bin/ipfs", "kubo", "0.40.1")
+    assert run(venv, "dev/kubo").stdout == f"{ipfs}\n"
+
+    (venv / "task-swarm/kubo.incomplete").touch()
+    result = run(venv, "dev/kubo")
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "or set SWARM_KUBO" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "code", "text"),
+    [
+        ("setup --help", 0, "Usage: scripts/setup [root|demo|dev]"),
+        ("setup deb", 1, "unknown dependency set: deb"),
+        ("demo --keep --help", 0, "Usage: scripts/demo"),
+        ("demo --unpayed", 2, "unknown option: --unpayed"),
+    ],
+)
+def test_help_and_mistyped_arguments_install_nothing(venv: Path, command: str, code: int, text: str) -> None:
+    result = run(venv, command)
+    assert result.returncode == code
+    assert text in result.stdout + result.stderr
+    assert not (venv / "pip.log").exists()
