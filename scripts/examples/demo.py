@@ -34,7 +34,7 @@ import attrs
 import demo_story as story
 import httpx
 import msgspec
-from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_command, open_chain
+from demo_chain import REWARD_WEI, ChainError, DemoChain, find_node, is_node_up, node_command, open_chain
 from demo_kubo import api_address, create_repository, find_kubo
 
 from rendezvous.api.operator.workers import WorkerView
@@ -44,6 +44,7 @@ from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
 from swarm.model import TERMINAL, RefusalCode, Status
+from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
 from swarm.worker.code.sandbox import Sandbox
@@ -60,13 +61,13 @@ TASKS = len(PRIME_COUNTS) + PAGE_TASKS
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
 UPLOADED_BLOCKS = re.compile(r'swarm_uploaded_blocks_total{via="(\w+)"} (\d+)')
 
-POLL_S = 0.2
+POLL_S = 0.5
 #: The longest step takes 20 s on an idle machine. This allows for a very busy one.
 STEP_TIMEOUT_S = 180.0
 #: Longer than a worker's 8 s drain period.
 STOP_TIMEOUT_S = 10.0
 STOPPED = "\nstopped; all processes of the demo have ended"
-TAIL_LINES = 15
+TAIL_LINES = 5
 LABEL_COLUMNS = 9
 
 
@@ -82,6 +83,9 @@ class Program:
     process: subprocess.Popen[bytes]
     log: Path
     out: Path
+
+    def read_last_errors(self) -> str:
+        return "".join(f"\n  {line}" for line in self.log.read_text(errors="replace").splitlines()[-TAIL_LINES:])
 
 
 class Supervisor:
@@ -149,24 +153,11 @@ class Supervisor:
                 if program.process.poll() is not None:
                     raise DemoError(
                         f"{program.name} exited with {program.process.returncode} while waiting for {description}"
+                        + program.read_last_errors()
                     )
             if time.monotonic() > deadline:
                 raise DemoError(f"timed out after {timeout_s:.0f} s waiting for {description}")
             time.sleep(POLL_S)
-
-    def tails(self) -> str:
-        """Return the last lines of each program's output."""
-        output = []
-        for program in self.programs:
-            lines = [
-                line for path in (program.out, program.log) for line in path.read_text(errors="replace").splitlines()
-            ]
-            code = program.process.poll()
-            output += [
-                f"── {program.name} ({'running' if code is None else f'exited with {code}'})",
-                *lines[-TAIL_LINES:],
-            ]
-        return "\n".join(output)
 
 
 def print_section(label: str, lines: Iterable[str]) -> None:
@@ -184,16 +175,29 @@ def show_progress(message: str) -> None:
 # Steps
 
 
+def find_programs(*, unpaid: bool) -> tuple[str | None, Path | None]:
+    """Check that every part can run, and return Node.js and Kubo unless they are not needed."""
+    if remedy := explain_missing_libp2p():
+        raise DemoError(remedy)
+    if unpaid:
+        return None, None
+    try:
+        ipfs = find_kubo()
+        return find_node(), ipfs
+    except subprocess.CalledProcessError as exc:  # the installer has printed the cause and a remedy
+        raise DemoError("the installation is incomplete") from exc
+
+
 def start_site(supervisor: Supervisor) -> str:
     site = Path(__file__).parent / "site"
     program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES))
     return supervisor.wait_for(lambda: first_line(program.out), STEP_TIMEOUT_S, "site")
 
 
-def start_chain(supervisor: Supervisor) -> DemoChain:
+def start_chain(supervisor: Supervisor, node: str) -> DemoChain:
     port = free_port()
-    supervisor.environment["HARDHAT_DISABLE_TELEMETRY_PROMPT"] = "true"
-    supervisor.start("chain", *node_command(port))
+    supervisor.environment["HARDHAT_DISABLE_TELEMETRY"] = "true"
+    supervisor.start("chain", *node_command(node, port))
     return open_chain(
         port,
         root=supervisor.directory / "root",
@@ -267,7 +271,8 @@ def run_program(client: Client, supervisor: Supervisor, *, reward_wei: int) -> t
     output = program.out.read_text().strip()
     expected = str(PRIME_COUNTS)
     if exit_code or output != expected:
-        raise DemoError(f"{PROGRAM.name} printed {output!r} and exited with {exit_code}; expected {expected}")
+        message = f"{PROGRAM.name} printed {output!r} and exited with {exit_code}; expected {expected}"
+        raise DemoError(message + program.read_last_errors())
     supervisor.programs.remove(program)
     newest_job = next(iter(client.jobs()))
     return newest_job.id, output
@@ -412,15 +417,14 @@ def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> 
 # Entry point
 
 
-def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
+def run_demo(supervisor: Supervisor, node: str | None, ipfs: Path | None, *, keep: bool) -> str:
     """Run the demo and return its summary line."""
     started_at = time.monotonic()
     site = start_site(supervisor)
     print_section("Site", [f"{PAGES} items and one dead link at {site}"])
-    chain = None if unpaid else start_chain(supervisor)
+    chain = None if node is None else start_chain(supervisor, node)
     if chain is not None:
         print_section("Chain", [f"Hardhat at {chain.url}, escrow contract {shorten_address(chain.contract)}"])
-    ipfs = None if unpaid else find_kubo()
     kubo = None if ipfs is None else start_kubo(supervisor, ipfs)
     ready = start_root(supervisor, chain, kubo)
     key = Path(ready["operator_key_file"]).read_text().strip()
@@ -470,7 +474,7 @@ def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
     if keep:
         print(summary)
         link, cid = ready["join_link"], pages[0].result if kubo else None
-        commands = suggest_commands(site=site, is_paid=not unpaid, cid=cid)
+        commands = suggest_commands(site=site, is_paid=chain is not None, cid=cid)
         environment = write_environment(supervisor, chain, ipfs, join_link=link)
         keep_running(supervisor, link, [f"source {shlex.quote(str(environment))}", *commands])
     return summary
@@ -545,9 +549,8 @@ def temporary_directory() -> Iterator[Path]:
     directory = Path(tempfile.mkdtemp(prefix="swarm-demo-"))
     try:
         yield directory
-    except DemoError:
-        print(f"data and logs are kept in {directory}", file=sys.stderr)
-        raise
+    except DemoError as exc:
+        raise DemoError(f"{exc}\ndata and logs are kept in {directory}") from exc
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise
@@ -569,11 +572,11 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, exit_on_signal)
     try:
+        node, ipfs = find_programs(unpaid=options.unpaid)
         with temporary_directory() as directory, Supervisor(directory) as supervisor:
             try:
-                last_line = run_demo(supervisor, keep=options.keep, unpaid=options.unpaid)
+                last_line = run_demo(supervisor, node, ipfs, keep=options.keep)
             except (DemoError, ChainError, SwarmError, OSError, httpx.HTTPError, subprocess.SubprocessError) as cause:
-                print(supervisor.tails(), file=sys.stderr)
                 raise DemoError(str(cause)) from cause
     except DemoError as exc:
         print(f"demo failed: {exc}", file=sys.stderr)

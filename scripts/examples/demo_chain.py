@@ -106,14 +106,16 @@ def call(http: httpx.Client, method: str, *params: Any) -> Any:
     return response["result"]
 
 
-def node_command(port: int) -> tuple[str, ...]:
-    """Return the node's command line. It runs Node.js directly, so that signals reach the node and not a wrapper."""
+def find_node() -> str:
+    """Return the path of Node.js, installing Hardhat if necessary."""
     environment = {**os.environ, "SWARM_VENV": sys.prefix}
-    setup = subprocess.run(
-        [PROJECT / "scripts/contract/setup"], env=environment, stdout=subprocess.PIPE, text=True, check=True
-    )
+    return subprocess.check_output([PROJECT / "scripts/contract/setup"], env=environment, text=True).strip()
+
+
+def node_command(node: str, port: int) -> tuple[str, ...]:
+    """Return the node's command line. It runs Node.js directly, so that signals reach the node and not a wrapper."""
     cli = PROJECT / "node_modules/hardhat/dist/src/cli.js"
-    return (setup.stdout.strip(), str(cli), "node", "--hostname", "127.0.0.1", "--port", str(port))
+    return (node, str(cli), "node", "--hostname", "127.0.0.1", "--port", str(port))
 
 
 def is_node_up(http: httpx.Client) -> bool:

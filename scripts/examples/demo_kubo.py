@@ -12,15 +12,12 @@ from pathlib import Path
 PROJECT = Path(__file__).resolve().parents[2]
 
 
-def find_kubo() -> Path | None:
-    """Return an ``ipfs`` binary, installing one if necessary. If that fails, the installer has printed why."""
+def find_kubo() -> Path:
+    """Return an ``ipfs`` binary, installing one if necessary."""
     environment = dict(os.environ)
     if installed := shutil.which("ipfs"):
         environment.setdefault("SWARM_KUBO", installed)
-    setup = subprocess.run(
-        [PROJECT / "scripts/dev/kubo"], env=environment, stdout=subprocess.PIPE, text=True, check=False
-    )
-    return None if setup.returncode else Path(setup.stdout.strip())
+    return Path(subprocess.check_output([PROJECT / "scripts/dev/kubo"], env=environment, text=True).strip())
 
 
 def create_repository(ipfs: Path, repository: Path, *, run: Callable[..., str]) -> None:

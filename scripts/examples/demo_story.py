@@ -39,6 +39,8 @@ def describe_peers(workers: Sequence[WorkerView], *, root: str) -> Iterator[str]
 def describe_program(name: str, output: str, calls: Sequence[TaskView], *, is_sandboxed: bool) -> Iterator[str]:
     noun = "sandboxed worker" if is_sandboxed else "unsandboxed worker"
     yield f"swarm python {name} ran on {number_of(len({call.assignee for call in calls}), noun)}: {output}"
+    if not is_sandboxed:
+        yield "calls are unsandboxed, because bubblewrap is missing or cannot run"
 
 
 def describe_claim(task: TaskView, names: Mapping[Address, str], *, rival: str, rejection: str) -> Iterator[str]:
