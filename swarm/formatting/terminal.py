@@ -30,7 +30,7 @@ _IN_OUTPUT: Final = compile_lazily(rf"(?!\x1b\[[0-9;]{{0,64}}[mK])[{_CONTROLS}]"
 _DEFAULT_COLUMNS: Final = 80
 #: The start of a suggested command or its options, as in ``run: swarm ls``.
 _COMMAND: Final = compile_lazily(
-    r"(?:^[ →]*|(?<!^error): |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w)"
+    r"(?:^[ →]*|(?<!^error): |\brun )((?:swarm[\w-]*|sudo|chmod|ipfs|pip|mkdir|export) |\./|--?\w|(?<=, run: )\S)"
 )
 
 

@@ -16,6 +16,8 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, command, until
 from harness.terminal import COLUMNS, read_screen
 from harness.tied import tied
+from swarm.errors import ConfigurationError
+from swarm.worker.code.sandbox import Sandbox
 from tests.acceptance.test_guide import read_commands
 
 pytestmark = pytest.mark.acceptance
@@ -24,6 +26,7 @@ pytestmark = pytest.mark.acceptance
 DEMO_S = 2 * TEST_TIMEOUT_S
 PAID = r"demo ok: 27 tasks, 26 completed and verified, 26 paid, 1 refunded, \d+ s"
 UNPAID = r"demo ok: 27 tasks, 26 completed and verified, 1 dead link, \d+ s"
+UNSANDBOXED = "calls are unsandboxed, because bubblewrap"
 PROGRAM = r"swarm python primes.py ran on \d {} workers?: \[25, 168, 1229\]"
 
 
@@ -59,6 +62,14 @@ def leftover_processes(directory: Path) -> list[str]:
     return commands
 
 
+def has_sandbox() -> bool:
+    try:
+        Sandbox().check()
+    except ConfigurationError:
+        return False
+    return True
+
+
 def list_labels(lines: list[str]) -> list[str]:
     return [line.partition(" ")[0] for line in lines]
 
@@ -75,7 +86,7 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert list(directory.iterdir()) == []
     assert leftover_processes(directory) == []
 
-    story = text[text.index("Site ") :].splitlines()
+    story = [line for line in text[text.index("Site ") :].splitlines() if UNSANDBOXED not in line]
     assert max(map(len, story)) <= COLUMNS
     assert len(story) < 24
     in_readme = (PROJECT / "README.md").read_text().split("$ ./scripts/demo\n")[1].partition("```")[0]
@@ -84,7 +95,7 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert re.search(r", (alice|bob|carol)( and \w+)? through the DHT", text)
     assert re.search(r" [1-9]\d* of \d+ pages reached their workers over GossipSub", text)
     assert re.search(r" [1-9]\d* of \d+ blocks were uploaded with ipfshttpclient", text)
-    assert re.search(PROGRAM.format("sandboxed"), text)
+    assert re.search(PROGRAM.format("sandboxed" if has_sandbox() else "unsandboxed"), text)
     claim = re.search(
         r"\(a call\) was granted to (\w+)\n +a second claim, as (\w+), was rejected: HTTP 400 invalid_assignee", text
     )
@@ -130,6 +141,7 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
     assert re.search(UNPAID, out.read_text())
     assert re.search(PROGRAM.format("unsandboxed"), out.read_text())
+    assert UNSANDBOXED in out.read_text()
     assert any("Accepting code from operator, WITHOUT" in log.read_text() for log in directory.glob("*/alice.*"))
     assert leftover_processes(directory)
     (profile,) = directory.glob("*/profile.json")
@@ -150,3 +162,25 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     assert demo.wait(TEST_TIMEOUT_S) == 0
     assert list(directory.iterdir()) == []
     assert leftover_processes(directory) == []
+
+
+@pytest.mark.parametrize(
+    ("statement", "message"),
+    [
+        ("os.environ['SWARM_KUBO'] = '/missing'", "SWARM_KUBO=/missing is not executable"),
+        ("sys.modules['libp2p'] = None", "libp2p is not installed"),
+    ],
+    ids=["kubo", "libp2p"],
+)
+def test_demo_starts_nothing_if_a_part_is_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, message: str
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text(f"import os, sys; {statement}")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    out = tmp_path / "out"
+
+    assert start(tmp_path, out).wait(DEMO_S) == 1
+    lines = out.read_text().splitlines()
+    assert message in lines[0]
+    assert lines[-1].startswith("demo failed")
+    assert len(lines) <= 3

@@ -10,6 +10,7 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import MAIN, PROJECT, Scene, command, until
+from swarm.process.extras import format_libp2p_install
 from swarm.protocol.identity import is_locked
 
 
@@ -44,7 +45,7 @@ def test_root_and_worker_run_without_libp2p_and_explain_how_to_add_it(scene: Sce
     until(lambda: "worker_started" in worker.log.read_text(), "the worker", guard=[worker])
 
     for program in (root, worker):
-        assert "echo fastecdsa==4.0.0 | uv pip install --overrides - --python" in program.log.read_text()
+        assert f"run: {format_libp2p_install()}" in program.log.read_text()
 
 
 @pytest.mark.parametrize("program", MAIN)

@@ -679,7 +679,7 @@ def test_unsupported_libp2p_version_is_rejected() -> None:
         swarm.peer.check_version("0.9.0")
 
     assert excinfo.value.hint is not None
-    assert "0.8.1" in excinfo.value.hint
+    assert "requires 0.8.1" in str(excinfo.value)
 
 
 def test_libp2p_logs_propagate_instead_of_going_to_stderr() -> None:
