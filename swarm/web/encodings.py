@@ -12,6 +12,8 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from swarm.errors import ConfigurationError
+
 __all__ = ["charset_of", "decode", "encoding_of", "python_name"]
 
 _BYTE_ORDER_MARKS: Final = (
@@ -52,6 +54,23 @@ _NON_ASCII_TEXT: Final = re.compile(rb"[\x80-\xff][^<>]*")
 _ISO_2022_ESCAPE: Final = re.compile(rb"\x1b[$(]")
 #: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
 _WORD_BYTES: Final = 16
+
+
+class DetectorMissing(ConfigurationError):
+    """An encoding must be guessed, but the detector is not installed. Another would give different results."""
+
+
+def guess_label(sample: bytes, *, is_complete: bool) -> str:
+    """Return the label that Firefox's detector guesses for bytes that are not UTF-8."""
+    try:
+        from chardetng_py import EncodingDetector
+    except ImportError as exc:
+        raise DetectorMissing(
+            "detecting the encoding requires chardetng-py, which Python 3.14 lacks on Arm; reinstall with Python 3.13"
+        ) from exc
+    detector = EncodingDetector()
+    detector.feed(sample, last=is_complete)
+    return str(detector.guess(tld=None, allow_utf8=False))
 
 
 def python_name(label: str) -> str | None:
@@ -154,11 +173,7 @@ def _guess_encoding(body: bytes) -> str:
         sample = b" ".join(body[max(0, match.start() - _WORD_BYTES) : match.end()] for match in _iter_samples(body))
     else:
         sample = body[escape.start() :]
-    from chardetng_py import EncodingDetector
-
-    detector = EncodingDetector()
-    detector.feed(sample[:_SAMPLE_BYTES], last=False)
-    return python_name(detector.guess(tld=None, allow_utf8=False)) or "cp1252"
+    return python_name(guess_label(sample[:_SAMPLE_BYTES], is_complete=False)) or "cp1252"
 
 
 def _iter_samples(body: bytes) -> Iterator[re.Match[bytes]]:

@@ -18,6 +18,7 @@ import attrs
 import webencodings
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.web.encodings import guess_label
 
 __all__ = ["UNREADABLE", "Text", "open_text"]
 
@@ -219,9 +220,5 @@ def _guess_encoding(block: bytes) -> tuple[str, bool]:
     error_count = text.count(UNREADABLE)
     if sum(not character.isascii() for character in text) > 3 * error_count:
         return "utf-8", True  # with a few damaged characters
-    from chardetng_py import EncodingDetector
-
-    detector = EncodingDetector()
-    detector.feed(block, last=True)
-    encoding = webencodings.lookup(detector.guess(tld=None, allow_utf8=False))
+    encoding = webencodings.lookup(guess_label(block, is_complete=True))
     return (encoding.codec_info.name if encoding else "cp1252"), True

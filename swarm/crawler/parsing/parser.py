@@ -132,7 +132,7 @@ class Parser:
         Raises:
             TaskFailed: With reason ``too_large`` if the page or its records exceed a limit, ``parse_too_long`` on a
                 timeout, ``no_markdown`` if that extra is missing, or ``parser_unavailable`` if the process cannot
-                start.
+                start or lacks the encoding detector.
         """
         if wants_markdown(selectors.values()) and not has_markdown():
             detail = "the markdown extra is not installed on this machine"
@@ -197,6 +197,8 @@ class Parser:
         finally:
             self.backlog -= 1
         response = orjson.loads(head)
+        if "unavailable" in response:
+            raise TaskFailed(_PARSER_UNAVAILABLE, response["error"], retryable=True)
         if "reason" in response:
             raise TaskFailed(response["reason"], response["error"], retryable=response["reason"] == NO_PDF)
         if "error" in response:

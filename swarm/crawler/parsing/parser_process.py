@@ -37,7 +37,7 @@ from swarm.crawler.extract.parse import is_found, open_page, open_response, reco
 from swarm.errors import MalformedInput
 from swarm.process.fast_import import import_lean
 from swarm.process.frames import encode_frame, read_frame
-from swarm.web.encodings import encoding_of
+from swarm.web.encodings import DetectorMissing, encoding_of
 
 if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
@@ -101,6 +101,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
             links = msgspec.json.encode(extract_links(tree, text, lines if found_fields else b"", **link_options))
     except ExtractionError as exc:
         return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
+    except DetectorMissing as exc:
+        return orjson.dumps({"error": str(exc), "unavailable": True}), b""
     except MalformedInput as exc:
         return orjson.dumps({"error": str(exc)}), b""
     except MemoryError:

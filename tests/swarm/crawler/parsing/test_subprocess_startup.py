@@ -40,6 +40,24 @@ trio.run(main)
 asyncio.run(PageParser().parse({}, b""))
 """
 
+PARSE_TWO_ENCODINGS = """
+import trio
+from swarm.crawler.parsing.parser import open_parser
+from swarm.web.capture import Capture, TaskFailed
+
+async def main():
+    async with open_parser() as parser:
+        for encoding in ("utf-8", "cp1251"):
+            body = "Чай".encode(encoding)
+            try:
+                page = Capture(url="", final_url="", status=200, headers={}, body=body, charset=None, took_s=0)
+                await parser.extract(page, {})
+            except TaskFailed as exc:
+                print(encoding, exc.retryable, exc)
+
+trio.run(main)
+"""
+
 PARSE = """
 import asyncio
 from rendezvous.crawler.page_parser import PageParser
@@ -88,6 +106,14 @@ def test_a_parser_that_cannot_start_is_reported_with_its_error(tmp_path: Path) -
     error = "ModuleNotFoundError: No module named 'missing_library'"
     assert process.stdout == f"parser_unavailable: the parser cannot start: {error} True\n"
     assert process.stderr.count("parser_start_failed") == 2
+
+
+def test_a_page_that_needs_the_missing_encoding_detector_is_retried(tmp_path: Path) -> None:
+    (tmp_path / "chardetng_py.py").write_text("raise ImportError")
+    command = [sys.executable, "-c", PARSE_TWO_ENCODINGS]
+    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
+    output = subprocess.check_output(command, env=environment, text=True, timeout=TEST_TIMEOUT_S)
+    assert output.startswith("cp1251 True parser_unavailable: detecting the encoding requires chardetng-py")
 
 
 def test_the_parser_finds_packages_that_are_only_on_pythonpath(tmp_path: Path) -> None:
