@@ -30,6 +30,7 @@ SIGNAL_BASE: Final = 128
 _PARENT_CHECK_INTERVAL_S: Final = 0.2
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_NAME: Final = 15
+_LINUX_TCP_NOTSENT_LOWAT: Final = 25
 _AT_FDCWD: Final = -100
 #: The flags of ``renameat2`` on Linux, and of ``renamex_np`` on macOS.
 _RENAME_EXCHANGE: Final = 2
@@ -297,9 +298,11 @@ def detect_lost_peer(sock: socket.socket, after_s: int) -> None:
 
 def limit_unsent_bytes(sock: socket.socket, max_bytes: int) -> None:
     """Make writes to a TCP connection wait while the system holds this much unsent data, if the system allows it."""
-    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    # conda-forge's builds of Python lack the constant.
+    option = _LINUX_TCP_NOTSENT_LOWAT if _IS_LINUX else getattr(socket, "TCP_NOTSENT_LOWAT", None)
+    if option is not None:
         with contextlib.suppress(OSError):  # some sandboxes lack the option
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, max_bytes)
+            sock.setsockopt(socket.IPPROTO_TCP, option, max_bytes)
 
 
 def enlarge_pipe(descriptor: int, size_bytes: int) -> None:

@@ -23,7 +23,8 @@ for module, prefixes in {
         if name.startswith(prefixes):
             delattr(module, name)
 socket.__all__ = [name for name in socket.__all__ if hasattr(socket, name)]
-del os.fdatasync, os.copy_file_range, os.getrandom
+for name in ("fdatasync", "copy_file_range", "getrandom"):
+    vars(os).pop(name, None)  # conda-forge's builds of Python lack some already
 
 sys.platform = "darwin"
 importlib.import_module("swarm.process.platform")

@@ -23,6 +23,7 @@ __all__: list[str] = []
 _CONNECT_TIMEOUT_S: Final = 60.0
 _MAX_DESCRIPTORS: Final = 250
 _SIGNAL_BASE: Final = 128
+_MFD_CLOEXEC: Final = 1
 
 
 def is_privileged(path: str) -> bool:
@@ -41,7 +42,7 @@ def is_privileged(path: str) -> bool:
 
 def start_helper(program: str) -> str:
     """Start a process that will run a program once, and return the path of a script that asks it to."""
-    script = os.memfd_create("privileged")  # the temporary directory may forbid programs
+    script = _create_memory_file()  # the temporary directory may forbid programs
     address = f"{tempfile.mkdtemp(dir='/tmp')}/socket"
     command = shlex.join([sys.executable, "-I", "-S", __file__, address])
     os.write(script, os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
@@ -52,6 +53,15 @@ def start_helper(program: str) -> str:
             _help(listener, program)
     os.close(script)
     return f"/proc/{pid}/fd/{script}"
+
+
+def _create_memory_file() -> int:
+    import ctypes  # conda-forge's builds of Python lack os.memfd_create
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"privileged", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "cannot create a file in memory")
+    return descriptor
 
 
 def _help(listener: socket.socket, program: str) -> NoReturn:
