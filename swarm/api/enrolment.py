@@ -74,6 +74,7 @@ _INVITE_HINT: Final = (
     "the operator creates a link with: swarm-root invite\n"
     "only the root's own user, on its machine, can use its loopback URL"
 )
+_RESTART_HINT: Final = "the root may also be restarting; if so, try again in a minute"
 _NEEDS_HTTPS: Final = "the root runs with --tls, but this URL is plain HTTP"
 _STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
 #: Errors that mean the API key is invalid for every endpoint.
@@ -504,7 +505,8 @@ class ApiMember:
                     log.info("joining_postponed", reason=str(exc), wait_s=round(delay_s, 1))
                     timeout_s = BUSY_JOIN_TIMEOUT_S
             if attempt >= MIN_JOIN_ATTEMPTS and trio.current_time() + delay_s > started_at + timeout_s:
-                raise ApiUnreachable(self.url, self._last_error, hint=await _find_hint(self.url, error))
+                hint = await _find_hint(self.url, error)
+                raise ApiUnreachable(self.url, self._last_error, hint=f"{hint}\n{_RESTART_HINT}")
             await trio.sleep(delay_s)
 
     async def _discover_root(self) -> bool:

@@ -125,9 +125,10 @@ async def test_rejected_enrolment_raises_error_code(server: StubServer, alice: I
 async def test_unreachable_root_raises(alice: Identity, tmp_path: Path, mock_clock: MockClock) -> None:
     mock_clock.rate = 50.0
     nowhere = JoinLink(url="http://127.0.0.1:9")
-    with pytest.raises(ApiUnreachable, match="127\\.0\\.0\\.1:9"):
+    with pytest.raises(ApiUnreachable, match="127\\.0\\.0\\.1:9") as excinfo:
         async with open_api_client(nowhere, alice, HELLO, directory=tmp_path):
             pass
+    assert "the root may also be restarting" in excinfo.value.hint
 
 
 async def test_slow_enrolment_may_exceed_join_timeout(
