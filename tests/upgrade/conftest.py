@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from harness.scene import Scene
+from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import Snapshot
 
 HERE = Path(__file__).parent
@@ -24,8 +24,7 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
 def stored(scene: Scene) -> Path:
     """The root's data directory in format 1."""
     directory = scene.directory / "root-data"
-    with tarfile.open(HERE / "format_1.tar.xz") as packed:
-        packed.extractall(directory, filter="tar")
+    extract_recording("format_1.tar.xz", directory)
     return directory
 
 

@@ -15,11 +15,17 @@ import venv
 from pathlib import Path
 from typing import Final
 
-from tests.acceptance.harness import PROJECT, Root, Scene, Worker, command
-from tests.package_index import Index
-from tests.patience import TEST_TIMEOUT_S
+from harness.package_index import Index
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Root, Scene, Worker, command
 
-COMMITS: Final = {"0.2.0": "d1a8c662", "0.3.0": "9d0fdfe1", "0.4.0": "ddb40dd8", "0.5.0": "7c85d8cc"}
+COMMITS: Final = {
+    "0.2.0": "d1a8c662",
+    "0.3.0": "9d0fdfe1",
+    "0.4.0": "ddb40dd8",
+    "0.5.0": "7c85d8cc",
+    "0.6.0": "37efd946",
+}
 
 
 def extract_release(version: str, directory: Path) -> Path:

@@ -2,22 +2,23 @@
 
 ``scripts/dev/old_data --drop-ins`` calls ``record``. The result has each run's home directory, with its journal, and
 what the run printed. The remote run also has its root's data, with tasks that no worker has taken. A run with ``--on``
-has its private root, and the host's disk in ``host``. Tasks name the standard library's directory, so record with an
-environment of the system's Python.
+has its private root, and the host's disk in ``host``. The user in ``added-host`` has added two hosts. Tasks name the
+standard library's directory, so record with an environment of the system's Python.
 """
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 from typing import Final
 
+from harness.package_index import list_files, write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Root, Scene, command, until
 from swarm.content.environment import OWN_PYTHON
-from tests.acceptance.harness import Root, Scene, command, until
-from tests.package_index import list_files, write_files
-from tests.patience import TEST_TIMEOUT_S
 from tests.upgrade import releases
 from tests.upgrade.store_crawls import delete_machine_files
 from tests.upgrade.store_functions import ROOT_OPTIONS
@@ -31,30 +32,58 @@ _HOST: Final = (
     f"unshare --mount-proc bwrap --dev-bind / / --bind {HOME}/host {HOME} --chdir {HOME} "
     f"env TMPDIR={HOME} PATH=/usr/bin:/bin:{HOME}/venv/bin SWARM_PROCESSES=1"
 )
+IN_PLACE: Final = f"env TMPDIR={HOME}/host SWARM_PROCESSES=1"
+#: A replacement for ssh, with which ``lab1`` leads to that host.
+_SSH: Final = f"""#!/bin/sh
+if [ "$1" = -G ]; then exec printf '%s\\n' 'host lab1' 'user maria' 'hostname lab1.example' 'port 22'; fi
+while [ "$1" != lab1 ]; do shift; done
+shift
+exec {_HOST} sh -c "$*"
+"""
 _SHARED_FILES: Final = ("--files", "data", "--files", "results")
 #: The arguments of ``swarm python`` for each place. The name of a run's home directory is its place.
 _ARGUMENTS: Final = {
     "local": ("--local", PROGRAM, "local"),
     "remote": (*_SHARED_FILES, PROGRAM, "remote"),
     "on-host": ("--on", _HOST, "--no-local", *_SHARED_FILES, PROGRAM, "remote"),
-    "in-place": ("--on", f"env TMPDIR={HOME}/host SWARM_PROCESSES=1", "--no-local", PROGRAM, "local"),
+    "in-place": ("--on", IN_PLACE, "--no-local", PROGRAM, "local"),
+    "added-host": ("--on", "lab1", "--no-local", PROGRAM, "remote"),
 }
+#: The places of the releases that lack some.
+_EARLIER_PLACES: Final = {"0.4.0": ("local", "remote"), "0.5.0": ("local", "remote", "on-host", "in-place")}
 #: These have third-party files or paths of the recording machine, or the program makes them again.
 _OMITTED: Final = (
     *("*/venv", "*/.cache", "*/project/data", "*/project/results", "*/host/venv", "in-place/host/*"),
-    *("*/host/.cache/task-swarm/hosts/packages-*", "*/host/**/bin/[Aa]ctivate*"),
+    *("*/host/.cache/task-swarm/hosts/packages-*", "*/host/**/bin/[Aa]ctivate*", "*/host/**/*.pyc"),
     "*/host/.cache/task-swarm/hosts/worker-*/swarm/*/",  # Git has the old worker, which a later release must not use
 )
 
 
 def start_program(home: Path, source: Path, root: Root | None, *options: str) -> subprocess.Popen[str]:
     """Start the program with the release in ``source``. Its other processes are killed with it, as in a power cut."""
+    return _start_swarm(home, source, root, "python", *options, *_ARGUMENTS[home.name])
+
+
+def manage_hosts(home: Path, source: Path, *arguments: str) -> str:
+    """Run ``swarm hosts`` with the release in ``source``, and return its output."""
+    process = _start_swarm(home, source, None, "hosts", *arguments)
+    output, errors = process.communicate(timeout=TEST_TIMEOUT_S)
+    assert process.returncode == 0, errors
+    return output
+
+
+def _start_swarm(home: Path, source: Path, root: Root | None, *arguments: str) -> subprocess.Popen[str]:
     releases.create_home(home)
     releases.create_home(home / "host")
+    ssh = home / "venv/bin/ssh"
+    ssh.write_text(_SSH)
+    ssh.chmod(0o755)
     sandbox = ["bwrap", "--dev-bind", "/", "/", "--bind", str(home), str(HOME), "--chdir", str(HOME / "project")]
     sandbox += ["--unshare-pid", "--proc", "/proc", "--die-with-parent", "--unshare-uts", "--hostname", "example"]
+    if os.geteuid() != 0:  # the host mounts /proc, and the name of its cache has the user's ID
+        sandbox += ["--unshare-user", "--uid", "0", "--gid", "0", "--cap-add", "ALL"]
     return subprocess.Popen(
-        [*sandbox, *command("swarm"), "python", *options, *_ARGUMENTS[home.name]],
+        [*sandbox, *command("swarm"), *arguments],
         env=releases.build_environment(HOME, source, root),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -72,7 +101,7 @@ def install_metadata(home: Path, version: str) -> None:
 def record(code: Path, directory: Path) -> None:
     """Fill ``directory`` by running the release in ``code``."""
     version = (code / "pyproject.toml").read_text().partition('\nversion = "')[2].partition('"')[0]
-    for place in ("local", "remote") if version == "0.4.0" else _ARGUMENTS:
+    for place in _EARLIER_PLACES.get(version, _ARGUMENTS):
         interrupt(code, version, directory / place)
     for pattern in _OMITTED:
         for path in list(directory.glob(pattern)):
@@ -88,6 +117,8 @@ def interrupt(code: Path, version: str, home: Path) -> None:
     (home / "project").mkdir(parents=True)
     shutil.copy(Path(__file__).with_name(PROGRAM), home / "project")
     install_metadata(home, version)
+    if home.name == "added-host":
+        manage_hosts(home, code, "add", "--yes", "lab1", IN_PLACE)
     run = _interrupt_remote if home.name == "remote" else _interrupt_without_login
     (home / OUTPUT).write_text(run(code, home))
 

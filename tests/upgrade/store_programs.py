@@ -16,20 +16,20 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from tests.acceptance.harness import PROJECT, Scene
-from tests.package_index import Index
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
+from harness.package_index import Index
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene
+from harness.tied import tied
 from tests.upgrade.releases import COMMITS, extract_release
 
 PROGRAMS: Final = Path(__file__).with_name("programs")
 RECORDING: Final = PROGRAMS / "recorded.json"
 #: For each program and route, the releases that can run it.
 RUNS: Final = {
-    "orders-local": ("0.2.0", "0.3.0", "0.4.0", "0.5.0"),
-    "orders-installed": ("0.2.0", "0.3.0", "0.4.0", "0.5.0"),
-    "invoices-local": ("0.3.0", "0.4.0", "0.5.0"),
-    "invoices-sent": ("0.3.0", "0.4.0", "0.5.0"),
+    "orders-local": ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"),
+    "orders-installed": ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"),
+    "invoices-local": ("0.3.0", "0.4.0", "0.5.0", "0.6.0"),
+    "invoices-sent": ("0.3.0", "0.4.0", "0.5.0", "0.6.0"),
 }
 #: The notice of a bundle, with its size and digest, and a worker's address.
 _VARYING: Final = re.compile(r"^Sending code .*\n(  .*\n)*|^\[0x.*?\] ", re.MULTILINE)

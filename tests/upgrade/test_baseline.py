@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import json
-import tarfile
 from collections import Counter
 from pathlib import Path
 
 from harness.preloaded import run
+from tests.upgrade.recordings import extract_recording
 from tests.upgrade.store_baseline import CRAWL, PRICES, Shop
 from tests.upgrade.store_crawls import home_environment
 
 
 def test_only_the_changes_of_the_site_are_reported(tmp_path: Path) -> None:
-    with tarfile.open(Path(__file__).with_name("format_3.baseline.tar.xz")) as archive:
-        archive.extractall(tmp_path, filter="tar")
+    extract_recording("format_3.baseline.tar.xz", tmp_path)
     old_rows = [json.loads(line) for line in (tmp_path / "rows.jsonl").read_text().splitlines()]
     assert {(row["price"], row["note"]) for row in old_rows} == {("$", "Sold out")}
     env = {

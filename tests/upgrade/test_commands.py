@@ -8,7 +8,6 @@ import json
 import re
 import sqlite3
 import subprocess
-import tarfile
 import zipfile
 from collections import Counter
 from collections.abc import Iterator
@@ -29,6 +28,7 @@ from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.client import Client
 from tests.upgrade import store_commands as recorded
+from tests.upgrade.recordings import extract_recording
 from tests.upgrade.store_commands import PAGES, SITE, Command
 from tests.upgrade.store_crawls import ROOT_OPTIONS, WORKER_OPTIONS
 
@@ -80,8 +80,7 @@ def root(
 ) -> Iterator[Root]:
     """Today's root and worker, on the data of the release whose format is the parameter."""
     directory = tmp_path_factory.mktemp("release")
-    with tarfile.open(Path(__file__).with_name(f"format_{request.param}.commands.tar.xz")) as archive:
-        archive.extractall(directory, filter="tar")
+    extract_recording(f"format_{request.param}.commands.tar.xz", directory)
     with Scene(directory) as scene:
         started = scene.root(*ROOT_OPTIONS)
         scene.worker(started, *WORKER_OPTIONS, name="bob")

@@ -8,7 +8,6 @@ import json
 import os
 import re
 import sqlite3
-import tarfile
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -26,6 +25,7 @@ from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import IntentKind, TxState
 from tests.upgrade import store_crawls as recorded
+from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 
 HERE = Path(__file__).parent
@@ -54,8 +54,7 @@ def shop(release: str) -> Iterator[recorded.Shop]:
 
 
 def _unpack(name: str, directory: Path) -> Path:
-    with tarfile.open(HERE / name) as archive:
-        archive.extractall(directory, filter="tar")
+    extract_recording(name, directory)
     return directory
 
 

@@ -3,9 +3,7 @@
 import hashlib
 import json
 import sys
-import tarfile
 from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 
@@ -16,6 +14,7 @@ from rendezvous.ledger.db.engine import open_engine
 from swarm.client import Client
 from swarm.content.call_values import from_json
 from tests.upgrade.pool_program import CALLS_BEFORE_STALL, LONG_TEXT, PRICES, TEXTS, VALUES
+from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import without_new_fields
 from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS, find_job
 
@@ -29,8 +28,7 @@ LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)]
 def open_recorded_swarm(request, archive_name, ledger):
     """Start today's root on a recorded data directory."""
     directory = request.getfixturevalue("tmp_path_factory").mktemp("functions")
-    with tarfile.open(Path(__file__).with_name(archive_name)) as archive:
-        archive.extractall(directory, filter="tar")
+    extract_recording(archive_name, directory)
     home = directory / ledger
     options = ROOT_OPTIONS
     if ledger == "postgresql":

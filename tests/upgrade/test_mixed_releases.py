@@ -16,15 +16,15 @@ import attrs
 import pytest
 
 import swarm
-from tests.acceptance.harness import PROJECT, Root, Scene, command
-from tests.package_index import write_files
-from tests.patience import TEST_TIMEOUT_S
-from tests.tied import tied
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Root, Scene, command
+from harness.tied import tied
 from tests.upgrade import code_program, releases
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("mixed-releases")]
 
-PREVIOUS = "0.5.0"
+PREVIOUS = "0.6.0"
 FIRST_WITH_DROP_INS = "0.4.0"
 #: The releases of a caller, its root and the worker. None is this checkout.
 SWARMS = {

@@ -1,4 +1,4 @@
-"""Today's worker runs the drop-ins' tasks that 0.4.0 and 0.5.0 stored, and today's caller resumes their runs."""
+"""Today's worker runs the drop-ins' tasks that 0.4.0 to 0.6.0 stored, and today's caller resumes their runs."""
 
 import base64
 import io
@@ -6,20 +6,20 @@ import os
 import pickletools
 import re
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT, Scene, until
 from swarm.client import Client
 from swarm.content import dropin_format
 from swarm.content.cid import raw_cid
 from swarm.content.serialization.codec import Codec
-from tests.acceptance.harness import PROJECT, Scene, until
-from tests.patience import TEST_TIMEOUT_S
 from tests.upgrade import releases
-from tests.upgrade.store_drop_ins import OUTPUT, install_metadata, interrupt, start_program
+from tests.upgrade.recordings import extract_recording
+from tests.upgrade.store_drop_ins import IN_PLACE, OUTPUT, install_metadata, interrupt, manage_hosts, start_program
 from tests.upgrade.store_functions import ROOT_OPTIONS, find_job
 
 pytestmark = [
@@ -37,20 +37,29 @@ UnknownTea('mate', Quote(price=Decimal('0'), currency='EUR', mark=))
 """
 PRICES = {"assam": "6.20", "ceylon": "8.00", "matcha": "18.00", "sencha": "11.00"}
 HOST_INPUTS = "host/task-swarm-workers-*/*/worker/inputs"
-ARCHIVES = {"0.4.0": "format_7.drop_ins.tar.xz", "0.5.0": "release_0.5.0.drop_ins.tar.xz"}
+ARCHIVES = {
+    "0.4.0": "format_7.drop_ins.tar.xz",
+    "0.5.0": "release_0.5.0.drop_ins.tar.xz",
+    "0.6.0": "release_0.6.0.drop_ins.tar.xz",
+}
+WITH_HOSTS = ["0.5.0", "0.6.0"]
 
 
 def unpack(version, directory):
-    with tarfile.open(Path(__file__).with_name(ARCHIVES[version])) as archive:
-        archive.extractall(directory, filter="tar")
+    extract_recording(ARCHIVES[version], directory)
     for path in directory.rglob("*"):  # journals, private roots and caches expire
         os.utime(path, follow_symlinks=False)
     return directory
 
 
 @pytest.fixture(scope="module", params=ARCHIVES)
-def homes(request, tmp_path_factory):
-    return unpack(request.param, tmp_path_factory.mktemp("drop_ins"))
+def release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def homes(release, tmp_path_factory):
+    return unpack(release, tmp_path_factory.mktemp("drop_ins"))
 
 
 @pytest.fixture(scope="module")
@@ -86,15 +95,21 @@ def check_files(home):
     assert files == {tea: f"<p>{price}</p>" for tea, price in PRICES.items()}
 
 
-def test_run_in_place_resumes_from_its_private_root(tmp_path):
-    messages = resume(unpack("0.5.0", tmp_path) / "in-place", None)
+@pytest.mark.parametrize("version", WITH_HOSTS)
+def test_run_in_place_resumes_from_its_private_root(version, tmp_path):
+    home = unpack(version, tmp_path) / "in-place"
+    for notices in home.glob(".local/state/task-swarm/notices/*"):  # a warm run does not report the host's mode
+        notices.unlink()
+
+    messages = resume(home, None)
 
     assert "joined in place" in messages
     assert "Reused the results of 2 of 5 calls." in messages
 
 
-def test_run_on_a_host_resumes_from_its_private_root(tmp_path):
-    home = unpack("0.5.0", tmp_path) / "on-host"
+@pytest.mark.parametrize("version", WITH_HOSTS)
+def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path):
+    home = unpack(version, tmp_path) / "on-host"
     cached = {path: path.read_bytes() for path in home.glob(f"{HOST_INPUTS}/*/data")}
 
     messages = resume(home, None)
@@ -106,10 +121,26 @@ def test_run_on_a_host_resumes_from_its_private_root(tmp_path):
     assert {path: path.read_bytes() for path in cached} == cached
 
 
+def test_added_hosts_are_listed(tmp_path):
+    listing = manage_hosts(unpack("0.6.0", tmp_path) / "added-host", PROJECT, "list")
+
+    rows = [re.split(" {2,}", line)[:3] for line in listing.splitlines()[1:] if not line.startswith(" ")]
+    assert rows == [[IN_PLACE, "1", "in place"], ["lab1", "1", "sandbox"]]
+    assert "unknown" not in listing  # each name still leads to the host that was added
+
+
+def test_run_on_an_added_host_resumes_without_options_for_its_files(tmp_path):
+    home = unpack("0.6.0", tmp_path) / "added-host"
+
+    assert "Reused the results of 2 of 5 calls." in resume(home, None)
+
+    check_files(home)
+
+
 def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_path):
     """The recording has no third-party packages, so the release itself fills this host's cache."""
     home = tmp_path / "on-host"
-    interrupt(releases.extract_release("0.5.0", tmp_path / "release"), "0.5.0", home)
+    interrupt(releases.extract_release("0.6.0", tmp_path / "release"), "0.6.0", home)
     cache = home / "host/.cache/task-swarm/hosts"
     earlier = set(cache.iterdir())
     (build,) = [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")]
@@ -122,11 +153,11 @@ def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_pat
     assert [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")] == [build]
 
 
-def test_local_run_resumes(homes):
+def test_local_run_resumes(release, homes):
     messages = resume(homes / "local", None)
 
     assert "Reused the results of 2 of 5 calls." in messages
-    assert "Reusing local results of an older version" in messages
+    assert ("Reusing local results of an older version" in messages) == (release in ("0.4.0", "0.5.0"))
 
 
 @pytest.mark.usefixtures("tasks")
@@ -183,4 +214,6 @@ def list_globals(data):
                 yield tuple(pushed[-2:])
                 pushed.append(None)
             elif opcode.name != "FRAME":
+                if isinstance(argument, bytes) and argument.startswith(b"\x80\x05"):  # 0.6.0 nests pickles
+                    yield from list_globals(argument)
                 pushed.append(argument)

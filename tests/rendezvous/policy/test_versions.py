@@ -31,13 +31,13 @@ def test_incompatible_version_names_side_to_upgrade(theirs: str, who: str) -> No
     assert refusal.details == {"root": "1.4.2", "worker": theirs}
 
 
-@pytest.mark.parametrize("released", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("released", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_this_root_accepts_the_workers_of_every_release(released: str) -> None:
     assert check_release(released, __version__) is None
 
 
 def test_the_root_of_the_previous_release_accepts_this_worker() -> None:
-    assert check_release(__version__, "0.5.0") is None
+    assert check_release(__version__, "0.6.0") is None
 
 
 def test_the_package_has_the_version_that_its_programs_report() -> None:
