@@ -278,6 +278,12 @@ def run_program(client: Client, supervisor: Supervisor, *, reward_wei: int) -> t
     return newest_job.id, output
 
 
+def list_calls(client: Client, job: str) -> list[TaskView]:
+    """Return the program's completed tasks. Without rewards, a slow call also gets a copy, which does not count."""
+    completed = [task for task in client.tasks(job=job) if task.status == Status.COMPLETED]
+    return completed[: len(PRIME_COUNTS)]
+
+
 def scrape(client: Client, supervisor: Supervisor, site: str, *, reward_wei: int) -> str:
     """Submit the tasks, wait for them to finish and return the job ID."""
     # The dead link is last, so its reward reaches the chain long before it fails and is refunded.
@@ -444,7 +450,7 @@ def run_demo(supervisor: Supervisor, node: str | None, ipfs: Path | None, *, kee
         pages = verify_results(client, page_job)
         print_section("Page", read_result(client, supervisor, pages[0], ipfs))
         call_job, output = run_program(client, supervisor, reward_wei=reward_wei)
-        calls = list(client.tasks(job=call_job))
+        calls = list_calls(client, call_job)
         print_section("Program", story.describe_program(PROGRAM.name, output, calls, is_sandboxed=is_sandboxed))
         tasks = [*calls, *pages]
         first = tasks[0]
