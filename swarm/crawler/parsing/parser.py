@@ -197,7 +197,7 @@ class Parser:
         finally:
             self.backlog -= 1
         response = orjson.loads(head)
-        if "unavailable" in response:
+        if response.get("unavailable"):
             raise TaskFailed(_PARSER_UNAVAILABLE, response["error"], retryable=True)
         if "reason" in response:
             raise TaskFailed(response["reason"], response["error"], retryable=response["reason"] == NO_PDF)

@@ -101,10 +101,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
             links = msgspec.json.encode(extract_links(tree, text, lines if found_fields else b"", **link_options))
     except ExtractionError as exc:
         return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
-    except DetectorMissing as exc:
-        return orjson.dumps({"error": str(exc), "unavailable": True}), b""
-    except MalformedInput as exc:
-        return orjson.dumps({"error": str(exc)}), b""
+    except (MalformedInput, DetectorMissing) as exc:
+        return orjson.dumps({"error": str(exc), "unavailable": isinstance(exc, DetectorMissing)}), b""
     except MemoryError:
         return orjson.dumps({"error": "parsing the page exceeded the memory limit"}), b""
     response = {"count": count, "found": found_fields, "links_bytes": len(links), "losses": losses.take()}
