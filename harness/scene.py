@@ -168,11 +168,6 @@ class ChildProcess:
         """Wait for the process to exit and return its exit code."""
         return self._process.wait(within_s)
 
-    def cpu_s(self) -> float:
-        """Return the user and system CPU time used so far."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rsplit(")", 1)[1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
     def events(self, *names: str) -> list[dict[str, Any]]:
         """Return the JSON log entries so far, optionally filtered by event name."""
         entries = []

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import psutil
 
+from harness.cpu_time import read_cpu_time
 from harness.lab_suite.code_lab import INTERFACES, CodeLab, OwnedWorker, Program
-from harness.lab_suite.sent_code import measure_cpu
 from harness.package_index import IndexServer, list_files, write_files
 from harness.scene import Scene, until
 
@@ -104,12 +104,12 @@ def expect_message(program: Program, text: str) -> None:
 def check_cores(lab: CodeLab, interface: str, worker: OwnedWorker) -> float:
     program = lab.start_program(interface, "alice", "guest.py", "burn", 7)
     until(lambda: len(list_guests(worker)) >= 7, "the call's processes")
-    before, started_at = measure_cpu(worker.process), time.monotonic()
+    before, started_at = read_cpu_time(worker.process.pid), time.monotonic()
     time.sleep(5)
-    after = measure_cpu(worker.process)
-    cores = sum(cpu_s - before.get(pid, 0) for pid, cpu_s in after.items()) / (time.monotonic() - started_at)
+    after = read_cpu_time(worker.process.pid)
+    cores = after.count_living_since(before) / (time.monotonic() - started_at)
     # On a busy machine, the time alone would prove nothing.
-    assert len({cpu for pid in after for cpu in os.sched_getaffinity(pid)}) == 1
+    assert len({cpu for pid in after.by_pid for cpu in os.sched_getaffinity(pid)}) == 1
     assert program.finish()[0]["value"] == "1"
     return cores
 

@@ -6,7 +6,6 @@ exist. The requester's programs are in ``sent_code_project``.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import pwd
@@ -22,6 +21,7 @@ from typing import Any
 import psutil
 import uv
 
+from harness.cpu_time import read_cpu_time
 from harness.internet_check.deployment import TLS, Worker
 from harness.lab_suite.networks import PROGRAM_TIMEOUT_S, deploy
 from harness.network.internet import Host
@@ -62,16 +62,6 @@ def install_project(environment: Path) -> None:
     install = (uv.find_uv_bin(), "pip", "install", "--python", environment, "--system-certs", "--link-mode=copy")
     run(*install, "--no-deps", "--require-hashes", "-r", PROJECT / "locks/root.txt")
     run(*install, "--no-deps", "--reinstall", PROJECT)
-
-
-def measure_cpu(process: ChildProcess) -> dict[int, float]:
-    """Return the CPU seconds of a process and each of its living descendants."""
-    parent = psutil.Process(process.pid)
-    times_s = {}
-    for member in (parent, *parent.children(recursive=True)):
-        with contextlib.suppress(psutil.NoSuchProcess):
-            times_s[member.pid] = sum(member.cpu_times()[:2])
-    return times_s
 
 
 class Lab:
@@ -139,12 +129,12 @@ class Lab:
 
     def search(self) -> dict[str, Any]:
         """Run the search on the swarm, check that both workers gave the local results, and return its report."""
-        before = [measure_cpu(worker.process) for worker in self.swarm.workers]
+        before = [read_cpu_time(worker.process.pid) for worker in self.swarm.workers]
         started_at = time.monotonic()
         report: dict[str, Any] = json.loads(self.run_python("-m", "tuning.search"))
         report["started_at"] = started_at
         report["worker_cpu_s"] = statistics.mean(
-            sum(cpu_s - earlier.get(pid, 0) for pid, cpu_s in measure_cpu(worker.process).items())
+            read_cpu_time(worker.process.pid).count_living_since(earlier)
             for worker, earlier in zip(self.swarm.workers, before, strict=True)
         )
         assert report["results"] == self.search_locally()
@@ -160,7 +150,7 @@ def check_cold_run(lab: Lab) -> dict[str, float]:
     lab.search_locally()  # as the user would have done, which writes the requester's bytecode
 
     def measure_builds() -> float:
-        return statistics.mean(sum(psutil.Process(one.process.pid).cpu_times()[2:4]) for one in lab.swarm.workers)
+        return statistics.mean(read_cpu_time(one.process.pid).reaped_s for one in lab.swarm.workers)
 
     before_s = measure_builds()
     report = lab.search()

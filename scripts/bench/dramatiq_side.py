@@ -16,8 +16,9 @@ from pathlib import Path
 import redis
 from dramatiq import Message
 from dramatiq.brokers.redis import RedisBroker
-from figures import Figures, cpu_s
+from figures import Figures
 
+from harness.cpu_time import read_cpu_time
 from harness.free_port import free_port
 from harness.scene import ChildProcess, Scene, until
 
@@ -62,7 +63,11 @@ class Dramatiq:
         )
         self._send(WARM_UP)
         until(self._drained, "dramatiq's workers to be warm", within_s=DRAIN_S, guard=[workers])
-        before = {"redis": cpu_s(self._server.pid), "workers": cpu_s(workers.pid), "driver": time.process_time()}
+        before = {
+            "redis": read_cpu_time(self._server.pid).total_s,
+            "workers": read_cpu_time(workers.pid).total_s,
+            "driver": time.process_time(),
+        }
         started_at = time.time()
         senders = [threading.Thread(target=self._send, args=(tasks // SENDERS,)) for _ in range(SENDERS)]
         for sender in senders:
@@ -71,7 +76,11 @@ class Dramatiq:
             sender.join()
         until(self._drained, "dramatiq to be done", within_s=DRAIN_S, guard=[workers])
         took_s = time.time() - started_at
-        after = {"redis": cpu_s(self._server.pid), "workers": cpu_s(workers.pid), "driver": time.process_time()}
+        after = {
+            "redis": read_cpu_time(self._server.pid).total_s,
+            "workers": read_cpu_time(workers.pid).total_s,
+            "driver": time.process_time(),
+        }
         workers.stop()
         samples = [line.split() for path in spool.iterdir() for line in path.read_text().splitlines()]
         latencies_s = [float(took) for sent_at, took in samples if float(sent_at) >= started_at]

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
-import os
 import statistics
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 
 import attrs
 
@@ -48,14 +45,3 @@ def ratio(ours: Sequence[Figures], theirs: Sequence[Figures]) -> str:
     """Format the median and range of the throughput ratios of paired runs."""
     pairs = [a.per_s / b.per_s for a, b in zip(ours, theirs, strict=True)]
     return f"x {statistics.median(pairs):.2f} ({min(pairs):.2f}–{max(pairs):.2f})"
-
-
-def cpu_s(pid: int) -> float:
-    """Return the CPU time of a process and its descendants, including those that have exited."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-    total_s = sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-    for children in Path(f"/proc/{pid}/task").glob("*/children"):  # each thread has its own
-        for child in children.read_text().split():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just exited
-                total_s += cpu_s(int(child))
-    return total_s

@@ -17,8 +17,9 @@ from typing import Any
 import aiohttp
 import attrs
 import orjson
-from figures import Figures, cpu_s
+from figures import Figures
 
+from harness.cpu_time import read_cpu_time
 from harness.scene import Root, Scene, Worker, until
 
 WARM_UP = 500
@@ -48,8 +49,8 @@ class Swarm:
 
     def _cpu_s(self) -> dict[str, float]:
         return {
-            "root": cpu_s(self.root.process.pid),
-            "workers": sum(cpu_s(worker.process.pid) for worker in self.workers),
+            "root": read_cpu_time(self.root.process.pid).total_s,
+            "workers": sum(read_cpu_time(worker.process.pid).total_s for worker in self.workers),
             "driver": time.process_time(),
         }
 

@@ -7,10 +7,12 @@ import itertools
 import sqlite3
 import statistics
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import attrs
+
+from harness.cpu_time import walk_process_tree
 
 __all__ = [
     "COUNT_TOLERANCE",
@@ -21,7 +23,6 @@ __all__ = [
     "measure_storage",
     "sample_process",
     "trend",
-    "walk_process_tree",
 ]
 
 #: Tolerated relative memory growth. Allocators and caches always fluctuate a little.
@@ -67,15 +68,6 @@ def sample_process(pid: int, *, at_s: float) -> Sample:
             threads += int(status["Threads"])
             descriptors += sum(1 for _ in Path(f"/proc/{member}/fd").iterdir())
     return Sample(at_s=at_s, memory_mb=memory_mb, threads=threads, descriptors=descriptors)
-
-
-def walk_process_tree(pid: int) -> Iterator[int]:
-    """Yield the IDs of a process and its descendants."""
-    yield pid
-    for children in Path(f"/proc/{pid}/task").glob("*/children"):  # each thread has its own
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for child in children.read_text().split():
-                yield from walk_process_tree(int(child))
 
 
 @attrs.frozen(kw_only=True)

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import sys
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import values
 import workloads
+from cpu_time import read_cpu_time
 
 SHARED_BYTES = 10**7
 #: The sizes of the argument and of the result.
@@ -31,22 +30,6 @@ def pick(array: bytes, index: int) -> int:
     return array[index]
 
 
-def read_cpu_s() -> float:
-    """Return the CPU time of the benchmark's descendants, including those that have exited."""
-    children: dict[int, list[tuple[int, int]]] = {}
-    for path in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            fields = (path / "stat").read_text().rpartition(")")[2].split()
-            children.setdefault(int(fields[1]), []).append((int(path.name), sum(map(int, fields[11:15]))))
-    total_ticks = 0
-    pending = children[int(os.environ["BENCH_PID"])]
-    while pending:
-        pid, ticks = pending.pop()
-        total_ticks += ticks
-        pending += children.get(pid, ())
-    return total_ticks / os.sysconf("SC_CLK_TCK")
-
-
 def build_calls(workload: str, numbers: range) -> tuple[Sequence[Any], Iterable[Any]]:
     """Return the arguments of ``map``, and the expected results."""
     if workload == "items":
@@ -61,12 +44,13 @@ def build_calls(workload: str, numbers: range) -> tuple[Sequence[Any], Iterable[
 
 
 def measure(map_calls: Map, workload: str, numbers: range) -> dict[str, float]:
+    benchmark = int(os.environ["BENCH_PID"])
     arguments, expected = build_calls(workload, numbers)
-    before_s = read_cpu_s()
+    before_s = read_cpu_time(benchmark).descendants_s
     started_at = time.perf_counter()
     results = list(map_calls(*arguments))
     took_s = time.perf_counter() - started_at
-    cpu_s = read_cpu_s() - before_s
+    cpu_s = read_cpu_time(benchmark).descendants_s - before_s
     if not all(result == value for result, value in zip(results, expected, strict=True)):
         sys.exit(f"error: a result of {workload} is wrong")
     return {"per_s": len(numbers) / took_s, "cpu_ms": 1e3 * cpu_s / len(numbers), "memory_mb": workloads.read_peak_mb()}
@@ -74,8 +58,9 @@ def measure(map_calls: Map, workload: str, numbers: range) -> dict[str, float]:
 
 def run(map_calls: Map, counts: dict[str, int]) -> None:
     """Measure the start and each workload, and print the figures as JSON."""
+    benchmark = int(os.environ["BENCH_PID"])
     workloads.check(map_calls(increment, range(1)), 1)
-    figures = {"start": {"cpu_ms": 1e3 * read_cpu_s()}}
+    figures = {"start": {"cpu_ms": 1e3 * read_cpu_time(benchmark).descendants_s}}
     first = 1
     for workload, count in counts.items():
         for size in (4, count):  # the first calls start the processes

@@ -152,6 +152,7 @@ def measure_costs(system: str, home: Path, counts: Mapping[str, int]) -> dict[st
     project.mkdir(parents=True)
     for name in ("run_costs.py", "costs.py", "values.py", "workloads.py"):
         shutil.copy(PROGRAMS / name, project)
+    shutil.copy(PROJECT / "harness/cpu_time.py", project)
     source = find_source(system)
     environment = build_environment(home) | {"PYTHONPATH": str(source)}
     command = [find_python(system), "run_costs.py", system, json.dumps(counts)]

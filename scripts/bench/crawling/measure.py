@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import resource
 import subprocess
 import sys
 import threading
@@ -15,8 +14,8 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import NamedTuple
 
+from harness.cpu_time import read_cpu_time, walk_process_tree
 from scripts.bench.crawling.workloads import Site
-from scripts.checks.growth import walk_process_tree
 
 MEMORY_INTERVAL_S = 0.5
 
@@ -28,11 +27,6 @@ class Run(NamedTuple):
     disk_mb: float
     connections: float
     max_in_flight: float
-
-
-def children_cpu_s() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
 
 
 def read_pss_mb(pid: int) -> float:
@@ -59,7 +53,7 @@ def measure(command: list[str | Path], site: Site, home: Path) -> Run:
     environment = {"HOME": str(home), "PATH": os.environ["PATH"]}
     if site.ca_file and "--site-ca-file" not in command:
         environment["SSL_CERT_FILE"] = str(site.ca_file)
-    started_at, cpu_before = time.monotonic(), children_cpu_s()
+    started_at, cpu_before = time.monotonic(), read_cpu_time().reaped_s
     finished = threading.Event()
     with (
         ThreadPoolExecutor() as pool,
@@ -70,7 +64,7 @@ def measure(command: list[str | Path], site: Site, home: Path) -> Run:
             _, stderr = process.communicate()
         finally:
             finished.set()
-    seconds, cpu_s = time.monotonic() - started_at, children_cpu_s() - cpu_before
+    seconds, cpu_s = time.monotonic() - started_at, read_cpu_time().reaped_s - cpu_before
     output = home / "rows.jsonl"
     rows = map(json.loads, output.read_bytes().splitlines() if output.exists() else ())
     pages = len({row.get("url") or row["_url"] for row in rows if row["title"]})
