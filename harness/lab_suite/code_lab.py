@@ -14,7 +14,6 @@ from __future__ import annotations
 import itertools
 import json
 import os
-import pwd
 import shutil
 import subprocess
 import sys
@@ -22,6 +21,7 @@ import sysconfig
 from pathlib import Path
 from typing import Any
 
+from harness.lab_suite.commands import OWNER, build_user_prefix
 from harness.package_index import Index
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import ChildProcess, Scene, Worker, command, run, until
@@ -30,7 +30,6 @@ from swarm.content.environment import OWN_PYTHON
 POOL = "Pool"
 DROP_IN = "swarm python"
 INTERFACES = (POOL, DROP_IN)
-OWNER = "nobody"
 #: Unlike the developer's own interpreter, every user can read this one.
 SYSTEM_PYTHON = f"/usr/bin/python{OWN_PYTHON}"
 
@@ -96,10 +95,7 @@ class CodeLab:
         environment = self.scene.directory / "worker-environment"
         subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", environment], check=True)
         (environment / f"lib/python{OWN_PYTHON}/site-packages/project.pth").write_text(sysconfig.get_path("purelib"))
-        account = pwd.getpwnam(owner)
-        # Changing the user clears the signal that ends a process together with this one.
-        identity = (f"--reuid={account.pw_uid}", f"--regid={account.pw_gid}", "--clear-groups", "--pdeathsig=KILL")
-        return ["setpriv", *identity, str(environment / "bin/python"), *command("swarm-worker")[1:]]
+        return [*build_user_prefix(owner), str(environment / "bin/python"), *command("swarm-worker")[1:]]
 
     def operate(self, *arguments: str) -> str:
         """Run ``swarm-root``, and return its output."""

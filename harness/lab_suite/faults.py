@@ -35,7 +35,7 @@ SMALL_DISK = ("--max-disk", "2MB")
 OPTIONS = ("--tasks", faults_calls.__name__, "--processes", "1")
 
 
-class Lab:
+class BrokenWorkerLab:
     """A root and four workers, one of which can be broken."""
 
     def __init__(self, scene: Scene) -> None:
@@ -100,7 +100,7 @@ def count_quarantines(root: Root) -> int:
     return sum(act["act"] == "quarantined" for act in root.api.call("GET", "/v1/admin/acts").ok()["items"])
 
 
-def check_broken_worker(lab: Lab, fault: str, function: Any, *, calls: int = 100) -> dict[str, float]:
+def check_broken_worker(lab: BrokenWorkerLab, fault: str, function: Any, *, calls: int = 100) -> dict[str, float]:
     """Check that a broken worker costs few calls, that everyone is told, and that it returns once it is repaired."""
     lab.set_fault(fault, is_broken=True)
     with lab.open_pool() as (pool, warnings):
@@ -141,7 +141,7 @@ def check_broken_worker(lab: Lab, fault: str, function: Any, *, calls: int = 100
     return {f"{name}: failed calls": len(errors), f"{name}: time from the repair to a result, s": returned_s}
 
 
-def check_bad_inputs(lab: Lab, function: Any, bad: Sequence[int], *, calls: int = 100) -> dict[str, float]:
+def check_bad_inputs(lab: BrokenWorkerLab, function: Any, bad: Sequence[int], *, calls: int = 100) -> dict[str, float]:
     """Check that inputs which raise everywhere blame nobody, and run no more often than their attempts allow."""
     quarantines = count_quarantines(lab.root)
     journal = lab.scene.directory / "journal"
@@ -156,7 +156,7 @@ def check_bad_inputs(lab: Lab, function: Any, bad: Sequence[int], *, calls: int 
     return {f"{function.__name__}, bad inputs in steps of {bad[1] - bad[0]}: runs of {calls} calls": runs.total()}
 
 
-def check_spot_checked_job(lab: Lab, *, calls: int = 60) -> dict[str, float]:
+def check_spot_checked_job(lab: BrokenWorkerLab, *, calls: int = 60) -> dict[str, float]:
     """Check that a worker which only raises exceptions fails no call of a spot-checked job."""
     lab.set_fault("file", is_broken=True)
     with lab.open_pool(acceptance="spot-check") as (pool, _):
@@ -168,7 +168,7 @@ def check_spot_checked_job(lab: Lab, *, calls: int = 60) -> dict[str, float]:
 
 def run_broken_worker(scene: Scene) -> dict[str, float]:
     """Try each fault, by default and with two attempts."""
-    lab = Lab(scene)
+    lab = BrokenWorkerLab(scene)
     figures = {}
     for fault, function in itertools.product(ERRORS, (work, work_twice)):
         if fault == "module":
@@ -179,7 +179,7 @@ def run_broken_worker(scene: Scene) -> dict[str, float]:
 
 def run_bad_inputs(scene: Scene) -> dict[str, float]:
     """Try bad inputs that are spread out, and ones that follow each other."""
-    lab = Lab(scene)
+    lab = BrokenWorkerLab(scene)
     figures = {}
     step = round(1 / BAD_SHARE)
     for function, bad in itertools.product((validate, validate_twice), (range(0, 100, step), range(40, 45))):

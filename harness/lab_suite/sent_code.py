@@ -11,7 +11,6 @@ import os
 import pwd
 import shutil
 import statistics
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -23,6 +22,7 @@ import uv
 
 from harness.cpu_time import read_cpu_time
 from harness.internet_check.deployment import TLS, Worker
+from harness.lab_suite.commands import OWNER, build_user_prefix, run
 from harness.lab_suite.networks import PROGRAM_TIMEOUT_S, deploy
 from harness.network.internet import Host
 from harness.package_index import Index
@@ -31,18 +31,12 @@ from swarm.protocol.identity import ETH_FILE
 
 #: Unlike the developer's own interpreter, every user can read this one.
 PYTHON = "/usr/bin/python3"
-OWNER = "nobody"
 #: The only programs on a worker's PATH.
 WORKER_PROGRAMS = ("bwrap",)
 #: The scenario edits the helper once for each of these values.
 SCALES = (15, 14, 13, 12, 11)
 MAX_FIRST_RESULT_S = 3.0
 FIRST_RESULT = "after an edit: first result from the pool's creation, s"
-
-
-def run(*argv: object) -> None:
-    done = subprocess.run([*map(str, argv)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
 
 
 def download_index(directory: Path) -> Index:
@@ -64,7 +58,7 @@ def install_project(environment: Path) -> None:
     run(*install, "--no-deps", "--reinstall", PROJECT)
 
 
-class Lab:
+class ScikitLearnLab:
     """A root, a requester that has scikit-learn, and an installation for workers that has not."""
 
     def __init__(self, scene: Scene) -> None:
@@ -101,12 +95,10 @@ class Lab:
         home = self.swarm.get_home(host)
         home.mkdir(mode=0o700, exist_ok=True)
         os.chown(home, account.pw_uid, account.pw_gid)
-        # Changing the user clears the signal that ends a process together with this one.
-        identity = (f"--reuid={account.pw_uid}", f"--regid={account.pw_gid}", "--clear-groups", "--pdeathsig=KILL")
         variables = {"HOME": home, "PATH": self.programs, "LANG": "C.UTF-8", **self.index.environment, **variables}
         assignments = [f"{key}={value}" for key, value in variables.items()]
         directory = home if user == OWNER else self.project
-        command = ("setpriv", *identity, "env", "-i", "-C", directory, *assignments, *argv)
+        command = (*build_user_prefix(user), "env", "-i", "-C", directory, *assignments, *argv)
         return self.swarm.start(host, *command, name=name)
 
     def start_worker(self, name: str, *more_options: str) -> Worker:
@@ -146,7 +138,7 @@ class Lab:
         return list(json.loads(self.run_python("-m", "tuning.search", "--local"))["results"])
 
 
-def check_cold_run(lab: Lab) -> dict[str, float]:
+def check_cold_run(lab: ScikitLearnLab) -> dict[str, float]:
     lab.search_locally()  # as the user would have done, which writes the requester's bytecode
 
     def measure_builds() -> float:
@@ -163,7 +155,7 @@ def check_cold_run(lab: Lab) -> dict[str, float]:
     }
 
 
-def check_edits(lab: Lab) -> dict[str, float]:
+def check_edits(lab: ScikitLearnLab) -> dict[str, float]:
     """Check that each edit changes every result, and return the median times."""
     helper = lab.project / "tuning/features.py"
     source = helper.read_text()
@@ -189,7 +181,7 @@ def check_edits(lab: Lab) -> dict[str, float]:
     return {label: statistics.median(figures[label] for figures in runs) for label in runs[0]}
 
 
-def check_guards(lab: Lab) -> None:
+def check_guards(lab: ScikitLearnLab) -> None:
     worker = lab.start_worker("carol", "--processes", "2", "--max-memory", "400MB")
     diary = lab.swarm.get_home(worker.host) / "diary.txt"
     diary.write_text("private")
@@ -200,7 +192,7 @@ def check_guards(lab: Lab) -> None:
 
 def check_sent_code(scene: Scene) -> dict[str, float]:
     """Check a scikit-learn search on two workers that have neither its code nor its packages, and their sandbox."""
-    lab = Lab(scene)
+    lab = ScikitLearnLab(scene)
     for name in ("alice", "bob"):
         lab.start_worker(name, "--processes", "1")  # so that each has a core on a machine with two
     figures = check_cold_run(lab) | check_edits(lab)

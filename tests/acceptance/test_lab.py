@@ -1,7 +1,7 @@
 """Short versions of the scenarios in ``scripts/checks/lab``."""
 
 from harness.lab_suite.code_lab import INTERFACES
-from harness.lab_suite.faults import Lab, check_bad_inputs, check_broken_worker, check_spot_checked_job
+from harness.lab_suite.faults import BrokenWorkerLab, check_bad_inputs, check_broken_worker, check_spot_checked_job
 from harness.lab_suite.faults_calls import validate_twice, work
 from harness.lab_suite.sharing import open_code_lab, run_long_calls, run_models
 from harness.scene import Scene
@@ -9,7 +9,7 @@ from harness.scene import Scene
 
 def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):
     with Scene(tmp_path) as scene:
-        lab = Lab(scene)
+        lab = BrokenWorkerLab(scene)
         check_bad_inputs(lab, validate_twice, range(0, 40, 20), calls=40)
         check_broken_worker(lab, "file", work, calls=40)
         check_spot_checked_job(lab, calls=30)
