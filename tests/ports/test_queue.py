@@ -20,9 +20,7 @@ from swarm.model import Refusal, RefusalCode
 from swarm.queue import Delivery, Queue, QueueStats, open_queue
 from swarm.queue.memory import MemoryQueue
 from swarm.wire import Dedupe, NewTask
-
-#: The visibility timeout in tests that wait for it to expire. For a root, it is the initial lease duration.
-SHORT_S = 3.0
+from tests.ports.leases import LEASE_S, expire_in_redis, expire_in_root
 
 _numbers = itertools.count(1)
 
@@ -37,8 +35,7 @@ class Backend:
     #: A unique task kind, which isolates tests that share a root.
     kind: str
     open_again: Callable[[], Queue]
-    #: Expires all deliveries, if the backend has a fake clock.
-    expire_deliveries: Callable[[], None] = lambda: None
+    expire_deliveries: Callable[[], None]
 
     def task(self, path: str, *, priority: int = 5) -> NewTask:
         return NewTask(kind=self.kind, urls=(f"https://site.test/{self.kind}/{path}",), priority=priority)
@@ -54,25 +51,13 @@ def redis_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServ
 
 
 @pytest.fixture(scope="module")
-def long_lease_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
+def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
     with Scene(tmp_path_factory.mktemp("root")) as scene:
-        yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{TEST_TIMEOUT_S}s")
-
-
-@pytest.fixture(scope="module")
-def short_lease_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
-    with Scene(tmp_path_factory.mktemp("short-lease-root")) as scene:
-        yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{SHORT_S}s")
-
-
-@pytest.fixture
-def visible_s() -> float:
-    """Return the visibility timeout. Tests that wait for it override this with ``SHORT_S``."""
-    return TEST_TIMEOUT_S
+        yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{LEASE_S}s")
 
 
 @pytest.fixture(params=["memory", "redis", "root"])
-def backend(request: pytest.FixtureRequest, tmp_path: Path, visible_s: float) -> Iterator[Backend]:
+def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Backend]:
     kind = f"kind{next(_numbers)}"
     opened: list[Queue] = []
 
@@ -85,29 +70,36 @@ def backend(request: pytest.FixtureRequest, tmp_path: Path, visible_s: float) ->
         now = [0.0]
 
         def expire_deliveries() -> None:
-            now[0] += visible_s + 0.001
+            now[0] += LEASE_S + 0.001
 
-        memory = MemoryQueue(visible_s=visible_s, clock=lambda: now[0])
+        memory = MemoryQueue(visible_s=LEASE_S, clock=lambda: now[0])
         opened.append(memory)
         yield Backend(
             queue=memory, other=memory, kind=kind, open_again=lambda: memory, expire_deliveries=expire_deliveries
         )
     elif request.param == "redis":
         server: RedisServer = request.getfixturevalue("redis_server")
-        location = f"{server.url}?queue={kind}&visible={visible_s}s"
+        location = f"{server.url}?queue={kind}&visible={LEASE_S}s"
         yield Backend(
             queue=open_tracked(location),
             other=open_tracked(location),
             kind=kind,
             open_again=lambda: open_tracked(location),
+            expire_deliveries=lambda: expire_in_redis(server, kind),
         )
     else:
-        root: Root = request.getfixturevalue("short_lease_root" if visible_s == SHORT_S else "long_lease_root")
+        root: Root = request.getfixturevalue("root")
 
         def consumer(name: str) -> Queue:
             return open_tracked(root.url, key=root.operator_key, worker=tmp_path / name, kinds=(kind,))
 
-        yield Backend(queue=consumer("alice"), other=consumer("bob"), kind=kind, open_again=lambda: consumer("carol"))
+        yield Backend(
+            queue=consumer("alice"),
+            other=consumer("bob"),
+            kind=kind,
+            open_again=lambda: consumer("carol"),
+            expire_deliveries=lambda: expire_in_root(root),
+        )
     for queue in opened:
         queue.close()
 
@@ -165,7 +157,6 @@ def test_nack_without_reason_requeues_without_using_an_attempt(backend: Backend,
     assert backend.other.ack(second) is None
 
 
-@pytest.mark.parametrize("visible_s", [SHORT_S])
 def test_expired_delivery_goes_to_another_consumer(backend: Backend, queue: Queue) -> None:
     queue.push(backend.task("lost"))
     silent = must_pop(queue)
@@ -281,7 +272,6 @@ def test_close_wakes_waiters_and_rejects_further_calls(backend: Backend) -> None
     queue.close()
 
 
-@pytest.mark.parametrize("visible_s", [SHORT_S])
 def test_in_flight_task_survives_close(backend: Backend) -> None:
     queue = backend.open_again()
     backend.queue.push(backend.task("held"))
@@ -324,15 +314,14 @@ def test_invalid_location_is_rejected() -> None:
 
 
 def test_consumer_at_lease_limit_can_pop_after_leases_expire(
-    short_lease_root: Root, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    root: Root, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarm.queue.api_queue.MAX_HELD", 2)
     kind = f"kind{next(_numbers)}"
-    with open_queue(
-        short_lease_root.url, key=short_lease_root.operator_key, worker=tmp_path / "alice", kinds=(kind,)
-    ) as queue:
+    with open_queue(root.url, key=root.operator_key, worker=tmp_path / "alice", kinds=(kind,)) as queue:
         pushed = {queue.push(NewTask(kind=kind, urls=(f"https://site.test/{kind}/{path}",))) for path in range(3)}
         held = {must_pop(queue).id, must_pop(queue).id}
         assert queue.pop() is None  # at the lease limit
+        expire_in_root(root)
         assert must_pop(queue).id in pushed
         assert held < pushed

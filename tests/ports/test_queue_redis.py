@@ -14,7 +14,7 @@ import pytest
 
 from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import PROJECT, until
+from harness.scene import PROJECT
 from harness.services.redis_server import RedisServer, running_redis
 from harness.sites import certificate
 from harness.tied import tied
@@ -25,6 +25,7 @@ from swarm.queue import open_queue
 from swarm.queue.redis_link import read_redis_url
 from swarm.queue.redis_queue import RedisQueue
 from swarm.wire import Dedupe, NewTask
+from tests.ports.leases import LEASE_S, expire_in_redis
 
 _numbers = itertools.count(1)
 
@@ -70,7 +71,7 @@ def test_retries_follow_new_tasks_regardless_of_priority(queue: RedisQueue) -> N
 
 
 def test_killed_consumer_loses_no_tasks(server: RedisServer, name: str) -> None:
-    with open_test_queue(server, name, visible="300ms") as queue:
+    with open_test_queue(server, name, visible=f"{LEASE_S}s") as queue:
         ids = queue.batch_submit(f"https://site.test/{number}" for number in range(20))
         greedy = (
             "import sys, time\nfrom swarm.queue import open_queue\n"
@@ -78,7 +79,7 @@ def test_killed_consumer_loses_no_tasks(server: RedisServer, name: str) -> None:
             "while True:\n    print(queue.pop(wait_s=60).id, flush=True)\n"
         )
         consumer = subprocess.Popen(
-            tied([sys.executable, "-c", greedy, f"{server.url}?queue={name}&visible=300ms"]),
+            tied([sys.executable, "-c", greedy, f"{server.url}?queue={name}&visible={LEASE_S}s"]),
             stdout=subprocess.PIPE,
             text=True,
             cwd=PROJECT,
@@ -91,6 +92,7 @@ def test_killed_consumer_loses_no_tasks(server: RedisServer, name: str) -> None:
         assert set(taken) <= set(ids)
         done = []
         while len(done) < len(ids):
+            expire_in_redis(server, name)
             delivery = queue.pop(wait_s=TEST_TIMEOUT_S)
             assert delivery is not None
             assert queue.ack(delivery) is None
@@ -100,10 +102,12 @@ def test_killed_consumer_loses_no_tasks(server: RedisServer, name: str) -> None:
 
 
 def test_poison_task_becomes_dead_letter(server: RedisServer, name: str) -> None:
-    with open_test_queue(server, name, visible="50ms", deliveries=2) as queue:
+    with open_test_queue(server, name, visible=f"{LEASE_S}s", deliveries=2) as queue:
         task = queue.push("https://site.test/poison")
-        assert [queue.pop(wait_s=TEST_TIMEOUT_S) is not None for _ in range(2)] == [True, True]
-        until(lambda: queue.stats().dead or None, "the dead letter")
+        for _ in range(2):
+            assert queue.pop() is not None
+            expire_in_redis(server, name)
+        assert queue.stats().dead == 1
         (letter,) = queue.dead()
         assert (letter.id, letter.reason, letter.deliveries) == (task, "worker_lost", 2)
         assert "https://site.test/poison" in letter.message
@@ -275,7 +279,7 @@ def test_task_with_corrupt_metadata_becomes_dead_letter(
 
 
 def test_corrupt_metadata_invalidates_only_its_own_delivery(server: RedisServer, name: str) -> None:
-    with open_test_queue(server, name, visible="300ms") as queue:
+    with open_test_queue(server, name, visible=f"{LEASE_S}s") as queue:
         queue.batch_submit(f"https://site.test/{number}" for number in range(3))
         held = [queue.pop() for _ in range(3)]
         assert all(held)
@@ -285,7 +289,8 @@ def test_corrupt_metadata_invalidates_only_its_own_delivery(server: RedisServer,
         assert refusal is not None
         assert refusal.code is RefusalCode.LEASE_EXPIRED
         assert queue.ack(held[2]) is None  # type: ignore[arg-type]
-        until(lambda: queue.stats().in_flight == 0, "the remaining delivery to expire")
+        expire_in_redis(server, name)
+        assert queue.stats().in_flight == 0
         assert (queue.stats().done, queue.stats().dead) == (1, 2)
 
 
