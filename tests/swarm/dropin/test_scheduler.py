@@ -1,8 +1,8 @@
 """The scheduler's decisions, with lanes and a dispatcher whose work the test finishes."""
 
 import functools
-import math
 import pickle
+import time
 from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from types import SimpleNamespace
@@ -63,8 +63,8 @@ def ignore(*_, **_options):
     pass
 
 
-def schedule(count):
-    """Submit a group of calls, all of whose tasks are late. Return the scheduler, its tasks and the calls' futures."""
+def create_job_lane():
+    """Return a lane all of whose tasks are late, and the list of those tasks."""
     stragglers = SimpleNamespace(select=lambda _run, tasks, _idle: dict.fromkeys(tasks, ()), record_result=ignore)
     place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
     place.is_full = place.lacks_python = False
@@ -72,11 +72,15 @@ def schedule(count):
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     recorder.record_discarded = ignore
     dispatcher = Dispatcher()
-    scheduler = Scheduler(
-        FakeLane("own"),
-        JobLane(place, dispatcher, SimpleNamespace(recorder=recorder, router=Router(Placement.WORKERS))),
-    )
-    return scheduler, dispatcher.tasks, submit(scheduler, count, is_fixed=True)
+    pool = SimpleNamespace(recorder=recorder, router=Router(Placement.WORKERS))
+    return JobLane(place, dispatcher, pool), dispatcher.tasks
+
+
+def schedule(count):
+    """Submit a group of calls to such a lane. Return the scheduler, its tasks and the calls' futures."""
+    lane, tasks = create_job_lane()
+    scheduler = Scheduler(FakeLane("own"), lane)
+    return scheduler, tasks, submit(scheduler, count, is_fixed=True)
 
 
 def submit(scheduler, count, name="module.function", *, is_fixed=False, chunksize=1, shared=None):
@@ -266,17 +270,17 @@ def test_many_workers_get_their_next_groups_together():
     assert list_results(futures) == ["workers"] * 101
 
 
-def test_one_slow_task_does_not_decide_the_round_trip():
-    scheduler, tasks, _ = schedule(1)
-    lane = scheduler._workers
-    lane._warm_at = -math.inf
+def test_one_slow_task_does_not_decide_the_round_trip(monkeypatch):
+    lane, tasks = create_job_lane()
+    scheduler = Scheduler(FakeLane("own"), lane)
     estimates = []
-    for _ in range(6):
-        next(iter(scheduler._lanes[lane])).sent_at -= 60
-        complete(tasks[-1], int)
-        estimates.append(lane.round_trip_s)
+    for delay_s in [0, *[60] * 6]:  # the first task includes the worker's start, so it never counts
         submit(scheduler, 1, is_fixed=True)
-    assert (estimates[0], estimates[-1]) == (0.0, 1.0)
+        with monkeypatch.context() as patch:
+            patch.setattr(time, "monotonic", functools.partial(float, time.monotonic() + delay_s))
+            complete(tasks[-1], int)
+        estimates.append(lane.round_trip_s)
+    assert (estimates[1], estimates[-1]) == (0.0, 1.0)
 
 
 @pytest.mark.parametrize(("count", "is_connecting"), [(10, False), (1000, True)])
