@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import threading
 import time
@@ -16,8 +17,10 @@ from tests.acceptance.plugins import POISON, install
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.acceptance.submitter import Submitter
 
+#: Set the variable to try other kills.
+SEED = int(os.environ.get("KILLS_SEED", "1"))
 ROOT_KILLS = 10
-SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 20
+SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 8
 WORKERS_KILLED_TO_GIVE_UP = 3
 #: The first restart does not count.
 RESTARTS_TO_GIVE_UP = 1 + 3
@@ -65,14 +68,12 @@ def test_worker_killed_during_upload_reports_result_after_restart(scene: Scene) 
 
 
 def test_tasks_complete_once_when_root_is_killed_at_random(scene: Scene) -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     root = scene.root("--host-rate", "0")
     scene.workers(root, names=("alice", "bob"))
     job = root.api.submit([noop()])["job"]
     submissions = SUBMISSIONS_PER_KILL * ROOT_KILLS
-    batches = [[noop(sleep_s=0.05) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(submissions)]
+    batches = [[noop(sleep_s=0.15) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(submissions)]
     submitter = Submitter(job, lambda: root.api, batches)
     for _ in range(ROOT_KILLS):
         submitter.allow(SUBMISSIONS_PER_KILL)

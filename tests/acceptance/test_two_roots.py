@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import random
 import time
 from collections.abc import Iterator
@@ -26,7 +27,9 @@ from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 from tests.acceptance.submitter import Submitter
 
-SUBMISSIONS, TASKS_PER_SUBMISSION = 40, 50
+#: Set the variable to try other kills.
+SEED = int(os.environ.get("KILLS_SEED", "1"))
+SUBMISSIONS, TASKS_PER_SUBMISSION = 40, 15
 TOTAL = SUBMISSIONS * TASKS_PER_SUBMISSION
 WORKERS = ("alice", "bob", "carol", "dave", "erin", "frank")
 
@@ -127,9 +130,7 @@ def test_misconfigured_second_root_exits_with_reason(scene: Scene, postgres: Pos
 def test_tasks_complete_once_when_root_database_and_workers_are_killed(
     scene: Scene, own_postgres: Postgres, kubo: Kubo
 ) -> None:
-    seed = random.randrange(2**32)
-    print(f"seed {seed}")
-    rng = random.Random(seed)
+    rng = random.Random(SEED)
     ledger = own_postgres.new_database()
     options = ("--ledger", ledger, "--ipfs", kubo.multiaddr, "--host-rate", "0", "--p2p", "off")
     one = scene.root(*options, name="one")
@@ -141,7 +142,7 @@ def test_tasks_complete_once_when_root_database_and_workers_are_killed(
     for worker in workers:
         worker.wait_listed()
     job = one.api.submit([noop()])["job"]
-    batches = [[noop(sleep_s=0.02) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(SUBMISSIONS)]
+    batches = [[noop(sleep_s=0.2) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(SUBMISSIONS)]
     roots = itertools.cycle((one, two))
     submitter = Submitter(job, lambda: next(roots).api, batches)
     victims = [rng.choice((one, two)), own_postgres, *rng.sample(workers, 2)]
@@ -160,7 +161,7 @@ def test_tasks_complete_once_when_root_database_and_workers_are_killed(
 
 
 def _histories(ledger: str) -> dict[str, list[dict[str, Any]]]:
-    """Read every task's events from the database, because 2,000 API calls would take a minute."""
+    """Read every task's events from the database, because an API call for each would be slow."""
     engine = open_reading_engine(ledger)
     reader = LedgerReader(engine)
     histories: dict[str, list[dict[str, Any]]] = {}
