@@ -10,7 +10,13 @@ from pathlib import Path
 
 import psutil
 
-from harness.lab_hosts.caller import FILES, INSTALLATION_S, list_shared, open_caller, wait_until_clean
+from harness.lab_hosts.caller import (
+    FILES,
+    INSTALLATION_S,
+    list_shared,
+    open_caller,
+    wait_until_clean,
+)
 from harness.lab_hosts.lab import Host, Lab
 from harness.scene import until
 from swarm.process.retention import measure_tree
@@ -32,7 +38,7 @@ def check_churn(lab: Lab, directory: Path) -> dict[str, float]:
     rounds.write_text("1000")
     samples = []
     places = ("--on", "h1,h2", "--on", "2*ssh login srun -c1")
-    with caller.start(*places, "--no-local", "--files", "out", "rounds.py", "4", str(rounds)) as terminal:
+    with caller.watch(*places, "--no-local", "--files", "out", "rounds.py", "4", str(rounds)) as terminal:
         until(lambda: terminal.output.count(": joined") == 4, "all workers", within_s=INSTALLATION_S)
         for minute in range(MINUTES):
             _disturb(hosts[minute % 4], is_killed=(minute + minute // 4) % 2 == 0)
@@ -66,7 +72,7 @@ def check_takeover(lab: Lab, directory: Path) -> dict[str, float]:
     host = lab.add_host("h2", cores=1, sees=list_shared(caller))
     (caller.directory / "data/00.txt").write_text("first")
     expected, files = caller.run_plain("convert.py", "0")
-    with caller.start("--on", "h1,h2", "--no-local", *FILES, "convert.py", "5") as terminal:
+    with caller.watch("--on", "h1,h2", "--no-local", *FILES, "convert.py", "5") as terminal:
         until(lambda: any(path.stat().st_size == 1 for path in caller.directory.glob("out/*")), "a partial file")
         os.kill(host.pid, signal.SIGKILL)
         assert terminal.wait() == 0

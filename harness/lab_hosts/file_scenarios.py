@@ -6,7 +6,8 @@ import random
 import time
 from pathlib import Path
 
-from harness.lab_hosts.caller import INSTALLATION_S, Caller
+from harness.caller import Caller
+from harness.lab_hosts.caller import INSTALLATION_S, add_host, create_caller
 from harness.lab_hosts.lab import Lab
 from harness.scene import until
 
@@ -42,7 +43,7 @@ def check_quarters(lab: Lab, directory: Path) -> dict[str, float]:
     _write_files(caller, "large.bin", 1, 250_000_000)
     lab.limit_uplink(12_500_000)
     before_bytes = lab.sent_bytes()
-    lines = caller.run("--on", ",".join(names), "--no-local", "large.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen("--on", ",".join(names), "--no-local", "large.py", within_s=INSTALLATION_S)
     figures["copies of the file"] = (lab.sent_bytes() - before_bytes) / 250e6
     assert caller.run_plain("large.py")[0] in lines, lines
     assert not any("ran no calls" in line for line in lines), lines
@@ -66,10 +67,10 @@ def check_small_files(lab: Lab, directory: Path) -> dict[str, float]:
 
 
 def _add_hosts(lab: Lab, directory: Path, names: list[str]) -> Caller:
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     for name in names:
         lab.add_host(name, has_python=True, has_bubblewrap=True, cores=1)
-        caller.add_host(name)
+        add_host(caller, name)
     return caller
 
 
@@ -85,7 +86,7 @@ def _run(caller: Caller, on: str, pattern: str, count: int, pause_s: float = 0) 
     """Check a run's value, and return the times of its first result and of its end."""
     expected, _ = caller.run_plain("checksums.py", pattern, str(count), "0")
     started_at = time.monotonic()
-    with caller.start("--on", on, "--no-local", "checksums.py", pattern, str(count), str(pause_s)) as terminal:
+    with caller.watch("--on", on, "--no-local", "checksums.py", pattern, str(count), str(pause_s)) as terminal:
         until(lambda: "first result" in terminal.output, "the first result")
         first_s = time.monotonic() - started_at
         assert terminal.process.wait(INSTALLATION_S) == 0

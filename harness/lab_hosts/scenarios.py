@@ -15,8 +15,9 @@ from harness.lab_hosts import churn, file_scenarios, slurm_scenarios, ssh_scenar
 from harness.lab_hosts.caller import (
     FILES,
     INSTALLATION_S,
-    Caller,
     count_calls,
+    create_caller,
+    forget_notices,
     list_shared,
     open_caller,
     wait_until_clean,
@@ -33,7 +34,7 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     on = ("--on", "h1,h2", "--no-local")
 
     expected, files = caller.run_plain("convert.py", "0")
-    lines = caller.run(*on, *FILES, "convert.py", "1", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, *FILES, "convert.py", "1", within_s=INSTALLATION_S)
     assert expected in lines, lines
     assert caller.take_files() == files
     assert sum("installing Python" in line for line in lines) == 1, lines
@@ -41,14 +42,14 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     assert sum(count_calls(lines).values()) == 30, lines
     assert not any("without a sandbox" in line for line in lines), lines
 
-    lines = caller.run(*on, "parse.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, "parse.py", within_s=INSTALLATION_S)
     assert "[0, 1, 2, 3]" in lines, lines
     assert not any("bafk" in line for line in lines), lines
     wait_until_clean(lab)
 
     first_bytes = lab.sent_bytes()
     started_at = time.monotonic()
-    with caller.start(*on, "sleep.py", "4", "0") as terminal:
+    with caller.watch(*on, "sleep.py", "4", "0") as terminal:
         until(lambda: "first result" in terminal.output, "the first result")
         first_result_s = time.monotonic() - started_at
         assert terminal.wait() == 0
@@ -63,7 +64,7 @@ def check_again(lab: Lab, directory: Path) -> dict[str, float]:
     caller = open_caller(lab, directory)
     for _ in range(2):
         before_bytes = lab.sent_bytes()
-        lines = caller.run("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
+        lines = caller.read_screen("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
         assert "93.8% correct with {'max_depth': 16, 'n_estimators': 100}" in lines, lines
     figures["MB sent for the second search"] = (lab.sent_bytes() - before_bytes) / 1e6
     assert figures["MB sent for the second search"] < 1, figures
@@ -72,7 +73,7 @@ def check_again(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
     """A program with a conda environment, ffmpeg and a sparse file of 20 GB runs in place, on the nodes."""
-    caller = Caller(directory)
+    caller = create_caller(directory)
     conda = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"), "task-swarm/conda-with-ffmpeg")
     if not (conda / "bin/ffmpeg").exists():
         packages = ("--override-channels", "-c", "conda-forge", "python=3.11", "numpy", "ffmpeg")
@@ -102,11 +103,11 @@ def check_login_node(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_expiry(lab: Lab, directory: Path) -> dict[str, float]:
     """Three batch jobs are cancelled while they have calls, and one stays queued."""
-    caller = Caller(directory, lab.variables, files=40)
+    caller = create_caller(directory, lab.variables, files=40)
     cluster = lab.add_cluster(sees=list_shared(caller))
     expected, files = caller.run_plain("convert.py", "0")
     places = ("--on", "2*ssh login srun -c2", "--on", "ssh login srun -c1 --begin=now+1hour")
-    with caller.start(*places, "--no-local", "convert.py", "3") as terminal:
+    with caller.watch(*places, "--no-local", "convert.py", "3") as terminal:
         for number in range(3):
             until(lambda: terminal.output.count("joined in place") >= 2 + number, "a new worker")  # noqa: B023
             time.sleep(2)
@@ -129,13 +130,13 @@ def check_peers(lab: Lab, directory: Path) -> dict[str, float]:
     names = [lab.add_host(f"h{number}", cores=1).name for number in range(1, 5)]
     caller = open_caller(lab, directory)
     on = ("--on", ",".join(names), "--no-local")
-    caller.run(*on, "sleep.py", "40", "1", within_s=INSTALLATION_S)
+    caller.read_screen(*on, "sleep.py", "40", "1", within_s=INSTALLATION_S)
     generator = random.Random(0)
     with (caller.directory / "large.bin").open("wb") as file:
         file.writelines(generator.randbytes(1_000_000) for _ in range(500))
     lab.limit_uplink(12_500_000)
     before_bytes = lab.sent_bytes()
-    lines = caller.run(*on, "--read", "large.bin", "large.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, "--read", "large.bin", "large.py", within_s=INSTALLATION_S)
     copies = (lab.sent_bytes() - before_bytes) / 500e6
     assert list(count_calls(lines)) == names, lines
     assert caller.run_plain("large.py")[0] in lines
@@ -154,7 +155,7 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
     lab.add_host("full", home_bytes=1 << 20, daemons=small_disks)
     caller = open_caller(lab, directory, files=120)
     expected, files = caller.run_plain("convert.py", "0")
-    with caller.start("--on", "pw1,pw2,chatty,strict,full,unknown", *FILES, "convert.py", "2") as terminal:
+    with caller.watch("--on", "pw1,pw2,chatty,strict,full,unknown", *FILES, "convert.py", "2") as terminal:
         for count in (1, 2):
             until(lambda: terminal.output.count("password:") == count, "a prompt")  # noqa: B023
             time.sleep(2)
@@ -181,8 +182,8 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
     places = ("--on", "h1", "--on", "ssh login srun -c1", "--on", "ssh login srun -c1 --begin=now+1hour")
     figures = {}
     for ending in ("Ctrl-C", "SIGKILL", "SIGKILL of the group", "a lost network"):
-        caller.forget_notices()
-        with caller.start(*places, "--no-local", "sleep.py", "1000", "1") as terminal:
+        forget_notices(caller)
+        with caller.watch(*places, "--no-local", "sleep.py", "1000", "1") as terminal:
             until(lambda: terminal.output.count(": joined") == 2, "both workers", within_s=INSTALLATION_S)
             until(lambda: "first result" in terminal.output, "a result")
             if ending == "a lost network":
@@ -207,11 +208,11 @@ def check_resuming(lab: Lab, directory: Path) -> dict[str, float]:
     lab.add_host("h2", cores=1, sees=list_shared(caller))
     expected, files = caller.run_plain("convert.py", "0")
     arguments = ("--on", "h1,h2", "--no-local", *FILES, "convert.py", "1")
-    caller.run("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
-    with caller.start(*arguments) as terminal:
+    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+    with caller.watch(*arguments) as terminal:
         until(lambda: len(list(caller.directory.glob("out/*"))) > 20, "half of the files")
         terminal.process.kill()
-    text = "\n".join(caller.run("--resume", *arguments))
+    text = "\n".join(caller.read_screen("--resume", *arguments))
     assert expected in text, text
     assert caller.take_files() == files
     reused = re.search(r"Reused the results of (\d+) of 40", text)

@@ -9,7 +9,14 @@ import sys
 import time
 from pathlib import Path
 
-from harness.lab_hosts.caller import INSTALLATION_S, Caller, list_shared, open_caller, wait_until_clean
+from harness.caller import Caller
+from harness.lab_hosts.caller import (
+    INSTALLATION_S,
+    create_caller,
+    list_shared,
+    open_caller,
+    wait_until_clean,
+)
 from harness.lab_hosts.cluster import Cluster
 from harness.lab_hosts.lab import Lab
 from harness.scene import PROJECT, until
@@ -19,11 +26,11 @@ _PATH = f"{Path(sys.executable).parent}:/usr/bin:/bin"
 
 def check_many_jobs(lab: Lab, directory: Path) -> dict[str, float]:
     """24 jobs are submitted through a jump host, at a round trip of 200 ms."""
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     cluster = lab.add_cluster(nodes=1, cores=1, sees=list_shared(caller))
     lab.set_round_trip(0.2)
     started_at = time.monotonic()
-    with caller.start("--on", "24*ssh login srun -c1", "--no-local", "sleep.py", "1000", "1") as terminal:
+    with caller.watch("--on", "24*ssh login srun -c1", "--no-local", "sleep.py", "1000", "1") as terminal:
         until(lambda: time.sleep(1) or len(cluster.list_jobs()) == 24, "all jobs")
         took_s = time.monotonic() - started_at
         assert not re.search(": (failed|lost)", terminal.output)
@@ -49,7 +56,7 @@ with multiprocessing.Pool() as pool:
 
 def check_signals(lab: Lab, directory: Path) -> dict[str, float]:
     """On a login node, a program under nohup is suspended for 70 s, continues, and then loses its terminal."""
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     cluster = lab.add_cluster(sees=list_shared(caller))
     (caller.directory / "job.py").write_text(_LOGGED)
     (caller.directory / "key").write_text((lab.directory / "key").read_text())
@@ -110,7 +117,7 @@ print("second", stateful.map(remember, [2]), plain.map(abs, [-2]))
 
 def check_idle_jobs(lab: Lab, directory: Path) -> dict[str, float]:
     """A notebook pauses with a closed pool, an open one, and one whose process has state."""
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     cluster = lab.add_cluster(sees=list_shared(caller))
     (caller.directory / "notebook.py").write_text(_NOTEBOOK)
     with caller.open_terminal(sys.executable, "notebook.py") as terminal:
@@ -138,7 +145,7 @@ def check_shells_and_gpus(lab: Lab, directory: Path) -> dict[str, float]:
     places = ("--on", "ssh login srun -c1 --gres=gpu:1", "--on", "ssh login srun --begin=now+1hour")
     for shell in ("/usr/bin/fish", "/usr/bin/tcsh"):
         accounts.write_text(original.replace("/bin/bash", shell))
-        text = "\n".join(caller.run(*places, "--no-local", "analysis.py", within_s=INSTALLATION_S))
+        text = "\n".join(caller.read_screen(*places, "--no-local", "analysis.py", within_s=INSTALLATION_S))
         assert ": GPUs 0 of 2" in text, text
         assert ": queued" in text, text
         assert "without a sandbox" not in text, text
@@ -163,7 +170,7 @@ print(count.value)
 
 def check_staying(lab: Lab, directory: Path) -> dict[str, float]:
     """A pool with shared memory must stay on the login node, and the command that it suggests works."""
-    caller = Caller(directory)
+    caller = create_caller(directory)
     cluster = lab.add_cluster(sees=list_shared(caller))
     (caller.directory / "count.py").write_text(_COUNTING)
     options = {"variables": {"PATH": _PATH}, "cwd": caller.directory}
@@ -177,7 +184,7 @@ def check_staying(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_batch_script(lab: Lab, directory: Path) -> dict[str, float]:
     """The guide's batch script uses both of its nodes, and only its own GPUs."""
-    caller = Caller(directory)
+    caller = create_caller(directory)
     cluster = lab.add_cluster(gpus=2, sees=list_shared(caller))
     script = re.search(r"(?s)```bash\n(#!.*?)```", (PROJECT / "docs/hosts.md").read_text())[1]
     _check_both_nodes(cluster, caller, script, "--gres=gpu:1", cores=2, gpus="0")
@@ -187,7 +194,7 @@ def check_batch_script(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_allocations(lab: Lab, directory: Path) -> dict[str, float]:
     """Batch scripts ask for their resources in other ways."""
-    caller = Caller(directory)
+    caller = create_caller(directory)
     cluster = lab.add_cluster(gpus=2, sees=list_shared(caller))
     for options, place, cores, gpus in (
         ("-N2 --ntasks-per-node=1 -c2", "2*srun -c2", 2, "None"),

@@ -12,8 +12,9 @@ from pathlib import Path
 
 from harness.lab_hosts.caller import (
     INSTALLATION_S,
-    Caller,
+    add_host,
     count_calls,
+    create_caller,
     list_shared,
     open_caller,
     wait_until_clean,
@@ -35,7 +36,7 @@ while input("cell: "):
 
 def check_retries(lab: Lab, directory: Path) -> dict[str, float]:
     """A notebook's cell fails without the key. Its repetition works, although the host at first resets connections."""
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     host = lab.add_host("h1", cores=1, sees=list_shared(caller))
     (caller.directory / "cell.py").write_text(_REPEATED_CELL)
     key = host.path("/etc/ssh/key.pub")
@@ -57,14 +58,14 @@ def check_retries(lab: Lab, directory: Path) -> dict[str, float]:
 
 def check_passwords(lab: Lab, directory: Path) -> dict[str, float]:
     """Three workers share one login, which has a RemoteCommand. No password is guessed or repeated."""
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     host = lab.add_host("pw", password="secret", cores=1, sees=list_shared(caller))
     log = lab.directory / "host-pw/log"
     with (lab.directory / "ssh_config").open("a") as config:
         config.write(
             f"Host pw\nRemoteCommand tmux new -A\nRequestTTY force\nControlMaster auto\nControlPath {directory}/m\n"
         )
-    with caller.start("--on", "3*pw", "--no-local", "sleep.py", "1000", "1") as terminal:
+    with caller.watch("--on", "3*pw", "--no-local", "sleep.py", "1000", "1") as terminal:
         until(lambda: "password:" in terminal.output, "the prompt")
         terminal.type("secret\n")
         until(lambda: terminal.output.count(": joined") == 3, "all workers")
@@ -93,7 +94,7 @@ def check_passwords(lab: Lab, directory: Path) -> dict[str, float]:
         assert terminal.output.count("password:") == log.read_text().count("Failed password") == 1
 
     for place, answers in (("ssh -oBatchMode=yes pw", ()), ("ssh pw false", ("typo", "secret"))):
-        with caller.start("--on", place, "--no-local", "sleep.py", "1", "0") as terminal:
+        with caller.watch("--on", place, "--no-local", "sleep.py", "1", "0") as terminal:
             for count, answer in enumerate(answers, 1):
                 until(lambda count=count: terminal.output.count("password:") == count, "the prompt")
                 terminal.type(f"{answer}\n")
@@ -112,7 +113,7 @@ def check_short_runs(lab: Lab, directory: Path) -> dict[str, float]:
     figures: dict[str, float] = {}
     for number in range(1, 21):
         seconds = "1" if number <= 8 else "3"  # on a busy machine, even a prepared host needs 15 s to start
-        lines = caller.run("--on", "h1,h2", "short.py", seconds, within_s=INSTALLATION_S)
+        lines = caller.read_screen("--on", "h1,h2", "short.py", seconds, within_s=INSTALLATION_S)
         for name in re.findall(r"(h\d): joined", " ".join(lines)):
             figures.setdefault(f"runs until {name} joins", number)
         assert "435" in lines, lines
@@ -129,7 +130,7 @@ def check_short_runs(lab: Lab, directory: Path) -> dict[str, float]:
 
     lab.limit_uplink(None)
     lab.add_host("h3", home="h3", cores=2)
-    caller.run("--on", "h3", "--no-local", "short.py", "0", within_s=INSTALLATION_S)
+    caller.read_screen("--on", "h3", "--no-local", "short.py", "0", within_s=INSTALLATION_S)
     needed_mb = 2 * (lab.sent_bytes() / 1e6 - figures["MB sent"])
     assert figures["MB sent"] < 1.15 * needed_mb, (figures, needed_mb)
     return {**figures, "MB without interruptions": needed_mb}
@@ -156,20 +157,20 @@ def check_packages(lab: Lab, directory: Path) -> dict[str, float]:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", prefix], check=True)
     install = [sys.executable, "-m", "uv", "pip", "install", "-q", f"--python={prefix}", "greeter", "tolerant", "extra"]
     subprocess.run(install, env=os.environ | index.environment, check=True)
-    caller = Caller(directory, lab.variables)
+    caller = create_caller(directory, lab.variables)
     (caller.directory / "main.py").write_text(_USES_PACKAGES)
     arguments = ("--on", "h1", "--no-local", "main.py")
     with IndexServer(index) as server:
         caller.variables |= {"PATH": f"{prefix}/bin:{caller.variables['PATH']}", "VIRTUAL_ENV": str(prefix)}
         caller.variables |= server.environment
         server.cut_downloads = 1000
-        with caller.start(*arguments) as terminal:
+        with caller.watch(*arguments) as terminal:
             assert terminal.process.wait(INSTALLATION_S) == 1
             terminal.wait()
             assert terminal.output.count("The hosts lack a package") == 1
             assert "optional" not in terminal.output
         server.cut_downloads = 3
-        lines = caller.run(*arguments, within_s=INSTALLATION_S)
+        lines = caller.read_screen(*arguments, within_s=INSTALLATION_S)
     assert "1.0 hello" in lines, lines
     assert not any("lack" in line for line in lines), lines
     return {}
@@ -180,25 +181,25 @@ def check_verdicts(lab: Lab, directory: Path) -> dict[str, float]:
     lab.add_host("h1", cores=2, has_python=True, has_bubblewrap=True)
     caller = open_caller(lab, directory, files=50)
     caller.variables["SWARM_PROCESSES"] = "2"
-    caller.run("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
 
-    lines = caller.run("--on", "h1", "sleep.py", "2", "10")
+    lines = caller.read_screen("--on", "h1", "sleep.py", "2", "10")
     assert lines[0].startswith("No calls are going to h1"), lines
     assert "at least 4 calls" in " ".join(lines), lines
-    assert count_calls(caller.run(*_read_advice(lines)[2:])) == {"h1": 2}
+    assert count_calls(caller.read_screen(*_read_advice(lines)[2:])) == {"h1": 2}
 
-    lines = caller.run("--on", "h1", "convert.py", "1")
+    lines = caller.read_screen("--on", "h1", "convert.py", "1")
     assert _read_advice(lines) == ["swarm", "hosts", "add", "h1"], lines
     files = caller.take_files()
-    lines = caller.run("--on", "h1", "--files", "out", "convert.py", "1")
+    lines = caller.read_screen("--on", "h1", "--files", "out", "convert.py", "1")
     assert caller.take_files() == files
-    assert count_calls(caller.run(*_read_advice(lines)[2:])).keys() == {"h1"}
+    assert count_calls(caller.read_screen(*_read_advice(lines)[2:])).keys() == {"h1"}
     assert caller.take_files() == files
 
-    caller.add_host("h1")
-    caller.run("--on", "h1", "convert.py", "1")
+    add_host(caller, "h1")
+    caller.read_screen("--on", "h1", "convert.py", "1")
     assert caller.take_files() == files
-    lines = caller.run("--on", "h1", "convert.py", "1")
+    lines = caller.read_screen("--on", "h1", "convert.py", "1")
     assert count_calls(lines).keys() == {"h1"}, lines
     notices = [line for line in lines if not line.startswith("[")]
     assert len(notices) <= 4, lines
@@ -216,7 +217,7 @@ def check_homes(lab: Lab, directory: Path) -> dict[str, float]:
     options = {"cores": 1, "has_python": True, "has_bubblewrap": True}
     for flag in ("ro", "noexec"):
         lab.add_host(flag, home=flag, daemons=[f"mount -o remount,bind,{flag} /home/user"], **options)
-        assert "1" in caller.run("--on", flag, "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+        assert "1" in caller.read_screen("--on", flag, "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
     return {}
 
 
@@ -225,14 +226,14 @@ def check_caches(lab: Lab, directory: Path) -> dict[str, float]:
     caller = open_caller(lab, directory)
     host = lab.add_host("full", home_bytes=1 << 20, cores=1, has_python=True, has_bubblewrap=True)
     arguments = ("--on", "full", "--no-local", "parse.py")
-    assert "[0, 1, 2, 3]" in caller.run(*arguments, within_s=INSTALLATION_S)
+    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments, within_s=INSTALLATION_S)
     wait_until_clean(lab)
     for pattern in ("lxml/etree.*.so", "trio/_sync.py"):
         paths = list(host.path("/var/tmp").rglob(pattern))
         assert paths
         for path in paths:
             path.unlink()
-    assert "[0, 1, 2, 3]" in caller.run(*arguments, within_s=INSTALLATION_S)
+    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments, within_s=INSTALLATION_S)
     return {}
 
 
@@ -258,7 +259,7 @@ WRAP(flock, 1) WRAP(lockf64, 1) WRAP(fcntl64, command >= 5 && command <= 7)
 
 def check_network_home(lab: Lab, directory: Path) -> dict[str, float]:
     """Two login nodes share a home without locks. The first crashes, and the second continues its run."""
-    caller = Caller(directory, files=24)
+    caller = create_caller(directory, files=24)
     library = caller.directory / "no_locks.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", library, "-"], input=_NO_LOCKS, text=True, check=True)
     first, second = (lab.add_host(name, sees=list_shared(caller)) for name in ("login1", "login2"))

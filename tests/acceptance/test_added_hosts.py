@@ -2,11 +2,10 @@
 
 import json
 import re
-import sys
 
+from harness.caller import SWARM
 from harness.lab_hosts import open_lab
-from harness.lab_hosts.caller import Caller
-from tests.acceptance.test_hosts import run
+from harness.lab_hosts.caller import add_host
 
 #: Loading a result prints a line. Without pickle, a worker cannot return it.
 PROGRAM = """
@@ -28,39 +27,40 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
 """
 
 
-def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(tmp_path):
+def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(caller, host_project, tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         host = lab.add_host("lab1", has_python=True, has_bubblewrap=True, cores=1)
-        caller = Caller(tmp_path, {**lab.variables, "SCALE": "2", "REMOVED": "1", "API_TOKEN": "k3Jx9QmZ7vTb2LwP"})
+        caller.variables["PATH"] = f"{SWARM.parent}:{lab.variables['PATH']}"
+        caller.variables |= {"SCALE": "2", "REMOVED": "1", "API_TOKEN": "k3Jx9QmZ7vTb2LwP"}
         arguments = ("--resume", "--on", "user@lab1", "--no-local", "main.py")
 
-        caller.add_host("lab1")
-        first = run(caller, *arguments, files={"main.py": PROGRAM})
+        add_host(caller, "lab1")
+        first = caller.run_swarm(*arguments, files={"main.py": PROGRAM})
         assert first.stdout.split() == ["['2']", "unpickled", "NoneType"], first.stderr
 
         caller.variables["SCALE"] = "3"
-        changed = run(caller, *arguments)
+        changed = caller.run_swarm(*arguments)
         assert changed.stdout.split() == ["['3']", "unpickled", "NoneType"], changed.stderr
         assert "the variable SCALE has changed" in changed.stderr
 
-        unchanged = run(caller, *arguments)
+        unchanged = caller.run_swarm(*arguments)
         assert unchanged.stdout == changed.stdout
         assert "Reused the results of 2 of 2 calls" in unchanged.stderr
 
-        listing = caller.manage_hosts("list").stdout
+        listing = caller.run(SWARM, "hosts", "list").stdout
         assert re.search(r"lab1 +1 +sandbox +[\d.]+ MB in /home/user/.cache/task-swarm/hosts", listing), listing
         assert "/var/tmp/task-swarm-workers-" in listing
 
-        removal = caller.manage_hosts("remove", "lab1")
+        removal = caller.run(SWARM, "hosts", "remove", "lab1")
         assert (removal.returncode, removal.stderr) == (0, "")
         assert not host.run("find", "/home/user", "/tmp", "/var/tmp", "-type", "f").stdout
 
-        removed = run(caller, *arguments)
+        removed = caller.run_swarm(*arguments)
         assert removed.stdout.split() == ["[]", "UnsupportedValue"], removed.stderr
         assert "their host is no longer trusted" in removed.stderr
 
 
-def test_only_the_added_host_of_a_run_has_the_label_of_added_hosts(tmp_path):
+def test_only_the_added_host_of_a_run_has_the_label_of_added_hosts(caller, host_project, tmp_path):
     program = """
         import json, swarm, time
         from swarm.client import Client
@@ -78,9 +78,9 @@ def test_only_the_added_host_of_a_run_has_the_label_of_added_hosts(tmp_path):
             answers = [(one in added.instances, hub.is_added(one.partition("/")[0])) for one in every.instances]
             print(json.dumps([added.cores, sorted(answers)]))
     """
-    caller = Caller(tmp_path, {"TMPDIR": str(tmp_path)})
-    caller.add_host("env SWARM_PROCESSES=1")
+    caller.variables["TMPDIR"] = str(tmp_path)
+    add_host(caller, "env SWARM_PROCESSES=1")
 
-    done = run(caller, "main.py", files={"main.py": program}, launcher=[sys.executable])
+    done = caller.run("python", "main.py", files={"main.py": program})
 
     assert json.loads(done.stdout or "0") == [[1], [[False, False], [True, True]]], done.stderr

@@ -1,99 +1,41 @@
 """Unchanged programs give the same output with ``swarm python``, and the drop-ins run what ``Pool`` refuses."""
 
-import importlib.metadata
 import itertools
-import os
 import re
-import runpy
 import shutil
 import signal
+import socket
 import subprocess
 import sys
-import venv
 from pathlib import Path
 
 import psutil
 import pytest
 
+from harness.caller import PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import PROJECT, Scene, until
-from harness.terminal import Terminal
+from harness.scene import PROJECT, until
 from swarm.content.call_reports import decode_report
 from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
-from tests.acceptance.test_sent_code import Lab, omit_waits
-
-pytestmark = pytest.mark.xdist_group("drop_ins")  # so that the swarm is started only once
-
-PROGRAMS = Path(__file__).with_name("programs")
-SWARM = Path(sys.executable).with_name("swarm")
-TOKEN = "planted-token-value"
 
 
-def install_packages(environment, *names):
-    site = environment / f"lib/python{OWN_PYTHON}/site-packages"
-    for distribution in map(importlib.metadata.distribution, names):
-        for top in {file.parts[0] for file in distribution.files} - {".."}:
-            shutil.copytree(distribution.locate_file(top), site / top, ignore=shutil.ignore_patterns("test"))
+@pytest.fixture(autouse=True)
+def _project(caller):
+    for program in PROGRAMS.glob("*.py"):
+        shutil.copy(program, caller.directory)
 
 
-class Caller:
-    """A user whose environment has joblib, tqdm and an old attrs, but not this project."""
-
-    def __init__(self, lab):
-        self.lab = lab
-        self.client = lab.connect()
-        self.home = lab.scene.directory / "caller"
-        shutil.copytree(PROGRAMS, self.home)
-        venv.create(self.home / "venv", symlinks=True)
-        site = self.home / f"venv/lib/python{OWN_PYTHON}/site-packages"
-        write_files(site, {"attr/__init__.py": "AGE = 21"})
-        install_packages(self.home / "venv", "cloudpickle", "joblib", "tqdm")
-
-    def build_environment(self, **variables):
-        environment = {"SWARM_URL": self.lab.root.url, "SWARM_KEY": self.lab.keys["alice"], "HOME": str(self.home)}
-        environment |= {"PATH": f"{self.home}/venv/bin:/usr/bin:/bin", "TZ": "Asia/Tokyo", "LAB_TOKEN": TOKEN}
-        return environment | {"PIP_CONFIG_FILE": os.devnull, **self.lab.index.environment, **variables}
-
-    def start(self, *command, **variables):
-        environment = self.build_environment(**variables)
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        process = subprocess.Popen(command, cwd=self.home, env=environment, text=True, **pipes)
-        self.lab.scene.closing.enter_context(process)
-        self.lab.scene.closing.callback(process.kill)
-        return process
-
-    def run(self, *command, **variables):
-        process = self.start(*command, **variables)
-        output, messages = process.communicate("typed\n", TEST_TIMEOUT_S)
-        return subprocess.CompletedProcess(command, process.returncode, output, omit_waits(messages))
-
-    def compare(self, *arguments, options=(), **variables):
-        """Check a program's output and exit code. Return its messages, and the functions that workers completed."""
-        earlier = {task.id for task in self.client.tasks()}
-        expected = self.run("python", *arguments, **variables)
-        done = self.run(SWARM, "python", *options, *arguments, **variables)
-        assert expected.stdout, expected.stderr
-        assert (done.stdout, done.returncode) == (expected.stdout, expected.returncode), done.stderr
-        new = (task for task in self.client.tasks(status="completed") if task.id not in earlier)
-        return done.stderr, {task.spec["function"] for task in new}
-
-
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("drop_ins")) as scene:
-        yield Caller(Lab(scene))
-
-
-def test_calls_see_the_program_as_after_a_fork(caller):
+def test_calls_see_the_program_as_after_a_fork(caller, lab):
+    caller.forks = False  # test the start of the broker too
     messages, functions = caller.compare("state.py", "--local", "-h")
     assert functions == {"state.Point.scale", "state.describe", "state.compare", "state.query", "builtins.abs"}
     assert all(name in messages for name in ("WEIGHTS", "TRUTH", "settings.Limits.offset", "MODE", "database"))
     assert "UNUSED" not in messages
 
 
-def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
+def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
     messages, functions = caller.compare("-m", "sharing")
     assert functions == {"sharing.add_squares"}
     remedy = "To let workers help, exchange data only through arguments and results."
@@ -132,19 +74,18 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller):
         ("spawn_loaded", False),
     ],
 )
-def test_a_part_of_the_differential_suite(caller, tmp_path, name, runs_on_workers):
-    suite = runpy.run_path(str(PROJECT / "scripts/checks/same_result"))
-    directory = shutil.copytree(suite["PROGRAMS"], tmp_path / "programs")
+def test_a_part_of_the_differential_suite(caller, lab, tmp_path, name, runs_on_workers):
+    directory = shutil.copytree(PROGRAMS / "same_result", tmp_path / "programs")
     (directory / "_pace.py").write_text("ITEMS = range(0, 40, 5)\ndef pause(): pass")
     program = directory / f"{name}.py"
-    expected = suite["run_program"](program, None, caller.build_environment())
-    found = suite["run_program"](program, "default", caller.build_environment())
+    expected = caller.run_copy(program, None)
+    found = caller.run_copy(program, [])
     assert expected.result.exit_code == 0, expected.messages
     assert (found.result, bool(found.worker_calls)) == (expected.result, runs_on_workers), found.messages
     assert "may differ" not in found.messages
 
 
-def test_pools_inside_libraries_are_replaced(caller):
+def test_pools_inside_libraries_are_replaced(caller, lab):
     messages, functions = caller.compare("libraries.py")
     assert functions >= {"libraries.lambda", "libraries.scale"}, messages
 
@@ -152,13 +93,18 @@ def test_pools_inside_libraries_are_replaced(caller):
 @pytest.mark.parametrize("program", ["state.py", "libraries.py", "groups.py"])
 @pytest.mark.parametrize("options", [["--local"], ["--local", "--name", "job"]], ids=["own lane", "local swarm"])
 def test_this_machine_gives_the_same_output(caller, program, options):
-    assert caller.compare(program, options=options) == ("", set())
+    """The user has a login, whose root would refuse any connection."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        login = {"SWARM_URL": f"http://127.0.0.1:{closed.getsockname()[1]}", "SWARM_KEY": "unused"}
+        messages, _ = caller.compare(program, options=options, **login)
+    assert messages == ""
 
 
-def test_the_program_keeps_its_own_modules_and_variables(caller):
-    write_files(caller.home, {"own/uuid.py": "OWN = True"})
+def test_the_program_keeps_its_own_modules_and_variables(caller, lab):
+    write_files(caller.directory, {"own/uuid.py": "OWN = True"})
     source = "import attr, os, sys, uuid; print(attr.AGE, uuid.OWN, sys.path, os.getenv('PYTHONPATH'))"
-    write_files(caller.home, {"own/main.py": source})
+    write_files(caller.directory, {"own/main.py": source})
     messages, _ = caller.compare("own/main.py")
     assert "used no pool" in messages
 
@@ -177,12 +123,12 @@ def test_a_mistaken_command_gets_advice(caller, arguments, advice):
 
 @pytest.mark.parametrize("arguments", [["missing.py"], ["-m", "missing"]])
 def test_a_missing_program_gets_only_the_message_of_python(caller, arguments):
-    done = caller.run(SWARM, "python", *arguments)
+    done = caller.run_swarm(*arguments)
     assert done.returncode != 0
     assert len(done.stderr.splitlines()) == 1, done.stderr
 
 
-def test_a_setup_error_is_a_few_lines_and_keeps_its_class(caller):
+def test_a_setup_error_is_a_few_lines_and_keeps_its_class(caller, lab):
     source = """
 import multiprocessing
 try:
@@ -191,8 +137,8 @@ except Exception as error:
     print(type(error).__name__)
     raise
 """
-    key = caller.lab.operate("keys", "add", "requester", "dave")
-    done = caller.run(SWARM, "python", "-c", source, SWARM_KEY=key)
+    key = lab.operate("keys", "add", "requester", "dave")
+    done = caller.run_swarm("-c", source, SWARM_KEY=key)
     assert (done.returncode, done.stdout) == (1, "ConfigurationError\n")
     assert done.stderr.splitlines() == [
         "error: the operator has not allowed you to send code",
@@ -202,9 +148,9 @@ except Exception as error:
     ]
 
 
-def test_a_worker_that_refuses_the_code_is_named_while_the_program_waits(caller):
+def test_a_worker_that_refuses_the_code_is_named_while_the_program_waits(caller, lab):
     until(lambda: caller.client.kind_support("fn.code").workers, "the worker")
-    key = caller.lab.keys["carol"]
+    key = lab.keys["carol"]
     process = caller.start(SWARM, "python", "-c", "import multiprocessing as m; m.Pool().map(abs, [1])", SWARM_KEY=key)
     refusal = " is online, but accepts no code from carol"
     assert refusal in "".join(itertools.islice(process.stderr, 4))
@@ -235,19 +181,17 @@ with concurrent.futures.ProcessPoolExecutor() as executor:
 """
 
 
-def test_the_last_row_has_only_known_totals_and_the_summary_counts_all_calls(caller, monkeypatch):
-    monkeypatch.chdir(caller.home)
-    command = [str(SWARM), "python", "--no-local", "-c", GATED, str(caller.lab.granted)]
-    with Terminal(command, caller.build_environment()) as terminal:
+def test_the_last_row_has_only_known_totals_and_the_summary_counts_all_calls(caller, lab):
+    with caller.watch("--no-local", "-c", GATED, lab.granted) as terminal:
         for count, row in ((2, "[0-2] of 3 calls"), (4, "[3-7] calls finished"), (6, "6 of 7 calls")):
             until(lambda row=row: re.search(f"{row} · ", terminal.output), row)
-            (caller.lab.granted / f"gate{count}").touch()
+            (lab.granted / f"gate{count}").touch()
         assert terminal.wait() == 0
     assert set(re.findall(r" of (\d+) \w+ · ", terminal.output)) == {"3", "7"}
     assert re.search(r"15 calls on 1 machine took .+ in total; the program took ", terminal.output)
 
 
-def test_screens_show_the_calls_and_results_of_the_program(caller):
+def test_screens_show_the_calls_and_results_of_the_program(caller, lab):
     source = """
 import multiprocessing
 class Share:
@@ -257,7 +201,7 @@ with multiprocessing.Pool() as pool:
     pool.map(Share, [1, 2], chunksize=2)
     pool.apply(Share, [0], {"of": 3j})
 """
-    assert "ZeroDivisionError" in caller.run(SWARM, "python", "-c", source).stderr
+    assert "ZeroDivisionError" in caller.run_swarm("-c", source).stderr
     job = next(iter(caller.client.jobs())).id
     chunk, failed = caller.client.tasks(job=job)
     assert [format_call(task.spec) for task in (chunk, failed)] == ["Share(1) and 1 more", "Share(0, of=<complex>)"]
@@ -270,12 +214,12 @@ def list_last_tasks(caller):
     return list(caller.client.tasks(job=next(iter(caller.client.jobs())).id))
 
 
-def test_short_calls_are_grouped_and_keep_their_own_outcomes(caller):
+def test_short_calls_are_grouped_and_keep_their_own_outcomes(caller, lab):
     caller.compare("groups.py")
     assert len(list_last_tasks(caller)) < 2000  # on a loaded machine, some groups are overdue
 
 
-def test_a_crash_or_an_exception_fails_only_its_own_call(caller):
+def test_a_crash_or_an_exception_fails_only_its_own_call(caller, lab):
     source = """
 import concurrent.futures, os, signal
 def f(n):
@@ -285,19 +229,19 @@ with concurrent.futures.ProcessPoolExecutor(1) as pool:
     print([(n, type(future.exception()).__name__) for n, future in enumerate(futures) if future.exception()])
     list(pool.map(f, [50, 50], chunksize=2))
 """
-    done = caller.run(SWARM, "python", "-c", source)
+    done = caller.run_swarm("-c", source)
     assert done.stdout == "[(30, 'TaskError'), (50, 'ZeroDivisionError')]\n", done.stderr
     tasks = list_last_tasks(caller)
     assert [task.status for task in tasks if format_call(task.spec) == "f(50) and 1 more"][-1] == "failed"
 
 
-def test_a_map_that_always_fails_takes_few_tasks(caller):
+def test_a_map_that_always_fails_takes_few_tasks(caller, lab):
     source = "import multiprocessing; multiprocessing.Pool().map(len, range(5000))"
-    assert "TypeError" in caller.run(SWARM, "python", "-c", source).stderr
+    assert "TypeError" in caller.run_swarm("-c", source).stderr
     assert len(list_last_tasks(caller)) <= 20
 
 
-def test_a_repeated_value_is_uploaded_once_and_again_if_it_changes(caller):
+def test_a_repeated_value_is_uploaded_once_and_again_if_it_changes(caller, lab):
     source = """
 import concurrent.futures, functools
 data = bytearray(2_000_000)
@@ -314,7 +258,7 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
     assert len({file["cid"] for file in files if file["size_bytes"] > 1_000_000}) == 3
 
 
-def test_chunks_that_only_read_an_array_are_divided_and_share_one_upload(caller):
+def test_chunks_that_only_read_an_array_are_divided_and_share_one_upload(caller, lab):
     source = """
 import functools, multiprocessing, time
 def read(values, index):
@@ -330,7 +274,7 @@ with multiprocessing.Pool(2) as pool:
     assert len({file["cid"] for task in tasks for file in task.spec["files"] if file["size_bytes"] > 1_000_000}) == 1
 
 
-def test_large_globals_are_copied_only_once_while_they_are_sent(caller):
+def test_large_globals_are_copied_only_once_while_they_are_sent(caller, lab):
     source = """
 import hashlib, multiprocessing, random, tracemalloc
 FIRST, SECOND = random.randbytes(10_000_000), bytearray(10_000_000)
@@ -341,12 +285,12 @@ with multiprocessing.Pool() as pool:
     tracemalloc.start()
     print(pool.apply(digest) == digest(), tracemalloc.get_traced_memory()[1])
 """
-    done = caller.run(SWARM, "python", "-c", source)
+    done = caller.run_swarm("-c", source)
     assert done.stdout.startswith("True"), done.stderr
     assert int(done.stdout.split()[1]) < 2 * 20_000_000
 
 
-def test_a_call_on_a_stuck_worker_is_copied_and_counts_once(caller):
+def test_a_call_on_a_stuck_worker_is_copied_and_counts_once(caller, lab):
     source = """
 import multiprocessing, os, signal, sys
 def f(path):
@@ -355,11 +299,11 @@ def f(path):
 with multiprocessing.Pool() as pool:
     print(pool.map(f, sys.argv[1:] * 8))
 """
-    worker = caller.lab.start_worker("stuck", "--accept-code", "--label", "stuck")
+    worker = lab.start_worker("stuck", "--accept-code", "--label", "stuck")
     # While a worker builds its environment, it may release its calls.
-    caller.run(SWARM, "python", "--label", "stuck", "-c", "import multiprocessing as m; m.Pool().apply(int)")
+    caller.run_swarm("--label", "stuck", "-c", "import multiprocessing as m; m.Pool().apply(int)")
     until(lambda: caller.client.kind_support("fn.code").workers == 2, "the worker")
-    done = caller.run(SWARM, "python", "-c", source, caller.lab.granted)
+    done = caller.run_swarm("-c", source, lab.granted)
     worker.process.stop()
     assert done.stdout == "started\n" * 8 + f"{[True] * 8}\n", done.stderr
     statuses = [task.status for task in list_last_tasks(caller)]
@@ -367,7 +311,7 @@ with multiprocessing.Pool() as pool:
     assert set(statuses) == {"completed", "cancelled"}
 
 
-def test_an_exception_has_the_standard_cause(caller):
+def test_an_exception_has_the_standard_cause(caller, lab):
     source = """
 import concurrent.futures, multiprocessing
 with concurrent.futures.ProcessPoolExecutor() as executor, multiprocessing.Pool() as pool:
@@ -393,33 +337,36 @@ print([type(error) for error in errors])
 """
 
 
-@pytest.mark.parametrize("options", [(), ("--local",)], ids=["sent", "local"])
-def test_a_stream_needs_no_flush_and_its_error_fails_only_one_call(caller, options):
-    caller.compare("-c", TEE, options=options)
+def test_a_stream_needs_no_flush_and_its_error_fails_only_one_call(caller, lab):
+    caller.compare("-c", TEE)
 
 
-def test_a_callback_that_raises_leaves_its_result_ready(caller):
+def test_a_stream_needs_no_flush_on_the_own_lane(caller):
+    caller.compare("-c", TEE, options=["--local"])
+
+
+def test_a_callback_that_raises_leaves_its_result_ready(caller, lab):
     source = "import multiprocessing; print(multiprocessing.Pool().apply_async(abs, [-1], callback=len).get())"
-    done = caller.run(SWARM, "python", "-c", source)
+    done = caller.run_swarm("-c", source)
     assert (done.stdout, "A callback of the pool failed" in done.stderr) == ("1\n", True)
 
 
-def test_a_call_is_refused_while_the_interpreter_exits(caller):
+def test_a_call_is_refused_while_the_interpreter_exits(caller, lab):
     source = "import atexit, concurrent.futures as futures\natexit.register(futures.ProcessPoolExecutor().submit, int)"
-    assert "cannot schedule new futures after interpreter shutdown" in caller.run(SWARM, "python", "-c", source).stderr
+    assert "cannot schedule new futures after interpreter shutdown" in caller.run_swarm("-c", source).stderr
 
 
-def test_a_secret_leaves_only_if_it_is_named(caller):
+def test_a_secret_leaves_only_if_it_is_named(caller, lab):
     source = "import multiprocessing, os\nKEY = os.environ['LAB_TOKEN']\n"
     source += "def f(): return KEY == os.environ['LAB_TOKEN']\nprint(multiprocessing.Pool().apply(f))"
     for options, output in (([], "True\n"), (["--no-local"], "")):
-        refused = caller.run(SWARM, "python", *options, "-c", source)
+        refused = caller.run_swarm(*options, "-c", source)
         assert "the global KEY has the value of the secret variable LAB_TOKEN" in refused.stderr
         assert (refused.stdout, list_last_tasks(caller)) == (output, [])
     caller.compare("-c", source, options=["--env", "LAB_TOKEN"])
 
 
-def test_options_reach_the_job_and_an_unset_variable_is_named(caller):
+def test_options_reach_the_job_and_an_unset_variable_is_named(caller, lab):
     source = "import multiprocessing; print(multiprocessing.Pool().apply(abs, [-1]))"
     options = ["--name", "named", "--label", f"python:{OWN_PYTHON}", "--env", "MISSPELLED"]
     messages, _ = caller.compare("-c", source, options=options)
@@ -428,43 +375,45 @@ def test_options_reach_the_job_and_an_unset_variable_is_named(caller):
 
 
 @pytest.mark.parametrize(("utf8_mode", "count"), [("0", 1), ("1", 0)])
-def test_another_default_encoding_is_named_once(caller, utf8_mode, count):
+def test_another_default_encoding_is_named_once(caller, lab, utf8_mode, count):
     source = "import multiprocessing; print([multiprocessing.Pool().apply(abs, [-1]) for _ in range(2)])"
     messages, _ = caller.compare("-c", source, LC_ALL="C", PYTHONUTF8=utf8_mode)
     assert messages.count("open() uses ascii in this program") == count
 
 
-def test_the_globals_of_an_ignored_module_stay_here(caller):
+def test_the_globals_of_an_ignored_module_stay_here(caller, lab):
     source = "import multiprocessing, private\ndef f(): return len(private.PIN)\nprint(multiprocessing.Pool().apply(f))"
-    write_files(caller.home / "ignoring", {"main.py": source, "private.py": "PIN = '1234'", ".gitignore": "private.py"})
+    write_files(
+        caller.directory / "ignoring", {"main.py": source, "private.py": "PIN = '1234'", ".gitignore": "private.py"}
+    )
     messages, functions = caller.compare("ignoring/main.py")
     assert "this machine, because its pool uses a module that is not sent (private)" in " ".join(messages.split())
     assert "PIN" not in messages
     assert functions == set()
 
 
-def test_results_are_unpickled_only_from_trusted_workers(caller):
+def test_results_are_unpickled_only_from_trusted_workers(caller, lab):
     source = "import multiprocessing, random; print(multiprocessing.Pool().apply(random.Random, [1]).random())"
-    refused = caller.run(SWARM, "python", "--no-local", "-c", source)
+    refused = caller.run_swarm("--no-local", "-c", source)
     assert (refused.returncode, "--trust-results" in refused.stderr) == (1, True)
-    assert "swarm-root invite --trusted" in caller.run(SWARM, "python", "--trust-results", "-c", source).stderr
+    assert "swarm-root invite --trusted" in caller.run_swarm("--trust-results", "-c", source).stderr
 
 
-def test_calls_need_the_same_version_of_python(caller):
+def test_calls_need_the_same_version_of_python(caller, lab):
     prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
     for wheel in prefix.glob("wheels/*.whl"):
-        caller.lab.index.add_wheel(wheel)
+        lab.index.add_wheel(wheel)
     path = f"{prefix}/bin:/usr/bin:/bin"
-    assert "uv python install 3.14" in caller.run(SWARM, "python", "state.py", PATH=path).stderr
+    assert "uv python install 3.14" in caller.run_swarm("state.py", PATH=path).stderr
 
-    mirror = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": caller.home.as_uri()}
-    worker = caller.lab.start_worker("hopeful", "--accept-code", **mirror)
+    mirror = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": caller.directory.as_uri()}
+    worker = lab.start_worker("hopeful", "--accept-code", **mirror)
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
     messages, functions = caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))", PATH=path)
     assert ("no worker can get Python 3.14" in messages, functions) == (True, set()), messages
     worker.process.stop()
 
-    worker = caller.lab.start_worker("modern", "--accept-code", PATH=path)
+    worker = lab.start_worker("modern", "--accept-code", PATH=path)
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
     messages, functions = caller.compare("state.py", PATH=path)
     assert "state.describe" in functions, messages
@@ -472,7 +421,7 @@ def test_calls_need_the_same_version_of_python(caller):
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
-def test_a_program_that_is_stopped_leaves_no_calls(caller, ending):
+def test_a_program_that_is_stopped_leaves_no_calls(caller, lab, ending):
     source = "import concurrent.futures, signal\nsignal.signal(2, signal.default_int_handler)\n"
     source += "concurrent.futures.ProcessPoolExecutor().submit(signal.pause).result()"
     process = caller.start(SWARM, "python", "-c", source)
@@ -482,8 +431,8 @@ def test_a_program_that_is_stopped_leaves_no_calls(caller, ending):
     until(lambda: caller.client.task(task.id).status == "cancelled", "the call to be cancelled")
 
 
-def test_finished_and_killed_programs_leave_no_processes_on_the_worker(caller):
-    worker = psutil.Process(caller.lab.worker.process.pid)
+def test_finished_and_killed_programs_leave_no_processes_on_the_worker(caller, lab):
+    worker = psutil.Process(lab.worker.process.pid)
 
     def has_sandboxes():
         try:
@@ -495,13 +444,13 @@ def test_finished_and_killed_programs_leave_no_processes_on_the_worker(caller):
     source += "    print(pool.apply(abs, [-1]), flush=True); input()"
     killed = caller.start(SWARM, "python", "-c", source)
     assert killed.stdout.readline() == "1\n"
-    assert caller.run(SWARM, "python", "-c", source).stdout == "1\n"
+    assert caller.run_swarm("-c", source).stdout == "1\n"
     assert has_sandboxes()
     killed.kill()
     until(lambda: not has_sandboxes(), "the sandboxes to end")
 
 
-def test_the_drop_ins_can_be_imported(caller):
+def test_the_drop_ins_can_be_imported(caller, lab):
     source = """
 import joblib, swarm, swarm.joblib
 from swarm import multiprocessing

@@ -10,13 +10,10 @@ import pytest
 
 import swarm
 from harness.package_index import Index, list_files, write_files
-from harness.scene import PROJECT, Scene, until
+from harness.scene import PROJECT, until
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
-from tests.acceptance.test_pool import result
-from tests.acceptance.test_sent_code import Lab, lock_package, run_bundle
-
-pytestmark = pytest.mark.xdist_group("environments")  # so that the swarm is started only once
+from tests.acceptance.calls import lock_package, result, run_bundle
 
 MAIN = """
 if __name__ == "__main__":
@@ -84,12 +81,6 @@ import sys, zoneinfo
 def f():
     return sys.version_info.minor, sum([0.1] * 10), zoneinfo.ZoneInfo("Europe/Berlin").key
 """
-
-
-@pytest.fixture(scope="module")
-def lab(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("environments")) as scene:
-        yield Lab(scene)
 
 
 def run(lab, directory, source, *arguments, **variables):

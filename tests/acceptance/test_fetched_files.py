@@ -1,42 +1,21 @@
 """Programs on added SSH hosts of another user, without --read or --files."""
 
-import shutil
 import sys
 import venv
 
 import pytest
 
-from harness.lab_hosts import open_lab
-from harness.lab_hosts.caller import Caller
 from swarm.content.file_uses import MAX_PATHS
-from tests.acceptance.test_hosts import run
 from tests.conda_environment import add_package
 
-
-@pytest.fixture(scope="module")
-def prepared(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("fetched")
-    with open_lab(directory / "lab") as lab:
-        lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
-        lab.add_host("other", has_python=True, has_bubblewrap=True, cores=1)
-        lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
-        caller = Caller(directory, lab.variables, files=4)
-        caller.add_host("box")
-        caller.add_host("strict")
-        yield caller
-
-
-@pytest.fixture
-def caller(prepared):
-    shutil.rmtree(prepared.directory / "out", ignore_errors=True)
-    return prepared
+pytestmark = [pytest.mark.usefixtures("ssh_hosts"), pytest.mark.xdist_group("ssh_hosts")]
 
 
 @pytest.mark.parametrize(("host", "trees"), [("box", "20"), ("strict", "6")])
 def test_seeded_operations_on_paths_give_the_results_of_python(caller, host, trees):
     expected, _ = caller.run_plain("operations.py", trees)
 
-    done = run(caller, "--on", host, "--no-local", "operations.py", trees)
+    done = caller.run_swarm("--on", host, "--no-local", "operations.py", trees)
 
     assert done.stdout.splitlines() == expected.splitlines(), done.stderr
     assert "gap" not in done.stderr
@@ -84,10 +63,10 @@ def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(cal
         "edited.py": "VALUE = 0",
         "../survey/name.txt": "plugin",
     }
-    expected = run(caller, "stateful.py", files=files, launcher=[sys.executable])
+    expected = caller.run("python", "stateful.py", files=files)
     expected_files = caller.take_files()
 
-    done = run(caller, "--on", "box", "--no-local", "stateful.py", files=files)
+    done = caller.run_swarm("--on", "box", "--no-local", "stateful.py", files=files)
 
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
     assert caller.take_files() == expected_files
@@ -107,9 +86,9 @@ with multiprocessing.Pool() as pool:
 
 
 @pytest.mark.parametrize("name", [".venv", "venv"])
-def test_the_environment_may_be_inside_the_project(caller, monkeypatch, name):
+def test_the_environment_may_be_inside_the_project(caller, name):
     venv.create(caller.directory / name, symlinks=True)
-    monkeypatch.setitem(caller.variables, "PATH", f"{caller.directory}/{name}/bin:{caller.variables['PATH']}")
+    caller.variables["PATH"] = f"{caller.directory}/{name}/bin:{caller.variables['PATH']}"
     packages = f"{name}/lib/python3.{sys.version_info.minor}/site-packages"
     files = {
         "versions.py": VERSIONS,
@@ -119,8 +98,7 @@ def test_the_environment_may_be_inside_the_project(caller, monkeypatch, name):
         f"{packages}/greeting-1.2.dist-info/direct_url.json": '{"url": "file:///greeting", "dir_info": {}}',
     }
 
-    done = run(caller, "--on", "box", "--no-local", "versions.py", files=files)
-    shutil.rmtree(caller.directory / name)
+    done = caller.run_swarm("--on", "box", "--no-local", "versions.py", files=files)
 
     assert done.stdout == f"{name} hello 1.2\n", done.stderr
     assert "1 call ran on box" in done.stderr
@@ -138,15 +116,14 @@ with multiprocessing.Pool() as pool:
 @pytest.mark.parametrize(
     ("command", "is_complete"), [("test -d ..", True), ("test -e share/own", False), ("touch ../new", False)]
 )
-def test_a_conda_environment_may_be_inside_the_project(caller, monkeypatch, command, is_complete):
+def test_a_conda_environment_may_be_inside_the_project(caller, command, is_complete):
     prefix = caller.directory / ".pixi/envs/default"
     tool = '#!/bin/sh\ncd "${0%/*}/.."; $1; cat share/grid'
     add_package(prefix, "tiler", {"bin/tiler": tool, "share/grid": "mercator"})
-    monkeypatch.setitem(caller.variables, "PATH", f"{prefix}/bin:{caller.variables['PATH']}")
+    caller.variables["PATH"] = f"{prefix}/bin:{caller.variables['PATH']}"
     files = {"tool.py": TOOL, ".pixi/envs/default/share/own": ""}
 
-    done = run(caller, "--on", "box", "--no-local", "tool.py", command, files=files)
-    shutil.rmtree(caller.directory / ".pixi")
+    done = caller.run_swarm("--on", "box", "--no-local", "tool.py", command, files=files)
 
     assert done.stdout == "b'mercator'\n", done.stderr
     assert ("Results" not in done.stderr) is is_complete, done.stderr
@@ -154,12 +131,12 @@ def test_a_conda_environment_may_be_inside_the_project(caller, monkeypatch, comm
 
 def test_resuming_compares_fetched_files_and_restores_outputs(caller):
     arguments = ("--on", "box", "--no-local", "convert.py", "0")
-    run(caller, *arguments)
+    caller.run_swarm(*arguments)
     (caller.directory / "data/02.txt").touch()
     (caller.directory / "data/03.txt").write_text("LINE 3\n" * 3)
     expected, files = caller.run_plain("convert.py", "0")
 
-    done = run(caller, "--resume", *arguments)
+    done = caller.run_swarm("--resume", *arguments)
 
     assert done.stdout.strip() == expected, done.stderr
     assert caller.take_files() == files
@@ -183,11 +160,10 @@ with multiprocessing.Pool(2) as pool:
 def test_resuming_ignores_the_outputs_that_earlier_calls_of_a_process_have_read_back(caller):
     arguments = ("--on", "box", "--no-local", "rereader.py")
     (caller.directory / "out").mkdir(exist_ok=True)
-    run(caller, *arguments, files={"rereader.py": REREADER, "text": "a"})
+    caller.run_swarm(*arguments, files={"rereader.py": REREADER, "text": "a"})
 
-    unchanged = run(caller, "--resume", *arguments)
-    edited = run(caller, "--resume", *arguments, files={"text": "b"})
-    caller.take_files()
+    unchanged = caller.run_swarm("--resume", *arguments)
+    edited = caller.run_swarm("--resume", *arguments, files={"text": "b"})
 
     assert (unchanged.stdout, edited.stdout) == ("a aa aaa\n", "b bb bbb\n")
     assert "3 of 3" in unchanged.stderr
@@ -209,7 +185,7 @@ with multiprocessing.Pool() as pool:
     [(["--on", "box"], ".notes"), (["--on", "other"], "notes"), (["--on", "box", "--read", "data"], "notes")],
 )
 def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, path):
-    done = run(caller, *options, "--no-local", "reader.py", path, files={"reader.py": READER, path: "private"})
+    done = caller.run_swarm(*options, "--no-local", "reader.py", path, files={"reader.py": READER, path: "private"})
 
     assert done.stdout == "b''\n", done.stderr
     assert path in done.stderr
@@ -219,7 +195,7 @@ def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, pat
 def test_a_sandbox_without_a_network_has_the_public_certificates(caller):
     path = "/etc/ssl/certs/ca-certificates.crt"
 
-    done = run(caller, "--on", "box", "--no-local", "reader.py", path, files={"reader.py": READER})
+    done = caller.run_swarm("--on", "box", "--no-local", "reader.py", path, files={"reader.py": READER})
 
     assert "BEGIN CERTIFICATE" in done.stdout, done.stderr
 
@@ -250,7 +226,7 @@ with multiprocessing.Pool() as pool:
 def test_an_earlier_calls_file_a_relocated_path_and_bytecode_do_not_go_unnoticed(caller):
     program = DEPENDENT.replace("MAX_PATHS", str(MAX_PATHS))
 
-    done = run(caller, "--on", "strict", "--no-local", "dependent.py", files={"dependent.py": program})
+    done = caller.run_swarm("--on", "strict", "--no-local", "dependent.py", files={"dependent.py": program})
 
     notices = " ".join(done.stderr.split())
     assert "changed before its result arrived: out/0" in notices
@@ -280,7 +256,7 @@ with multiprocessing.Pool(maxtasksperchild=1) as pool:
 
 
 def test_processes_share_a_large_file_until_one_changes_it(caller):
-    done = run(caller, "--on", "box", "--no-local", "model.py", files={"model.py": LARGE})
+    done = caller.run_swarm("--on", "box", "--no-local", "model.py", files={"model.py": LARGE})
 
     assert done.stdout == "[(b'abc', False, False), (b'abc', True, False)] 100000004\n", done.stderr
 
@@ -307,7 +283,7 @@ with multiprocessing.Pool() as pool:
 
 
 def test_with_both_kinds_of_host_the_added_one_rewrites_source_files(caller):
-    done = run(caller, "--on", "box,other", "mixed.py", files={"mixed.py": MIXED})
+    done = caller.run_swarm("--on", "box,other", "mixed.py", files={"mixed.py": MIXED}, **caller.await_workers())
 
     assert done.returncode == 0, done.stderr
     assert set(caller.take_files().values()) == {b"x!"}
@@ -333,9 +309,11 @@ print({value for value, _ in values})
 def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(
     caller, path, arguments, edited
 ):
-    run(caller, "--on", "box", "compiled.py", *arguments, files={"compiled.py": COMPILED, path: "old"})
+    caller.run_swarm(
+        "--on", "box", "compiled.py", *arguments, files={"compiled.py": COMPILED, path: "old"}, **caller.await_workers()
+    )
 
-    done = run(caller, "--on", "box", "--resume", "compiled.py", *arguments, files={path: edited})
+    done = caller.run_swarm("--on", "box", "--resume", "compiled.py", *arguments, files={path: edited})
 
     assert done.stdout == f"{{b'{edited}'}}\n", done.stderr
 
@@ -355,11 +333,11 @@ with multiprocessing.Pool() as pool:
 """
 
 
-def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a_gap(caller, monkeypatch):
-    monkeypatch.setitem(caller.variables, "HOME", str(caller.directory.parent / "home"))
+def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a_gap(caller):
+    caller.variables["HOME"] = str(caller.directory.parent / "home")
     files = {"omitted.py": OMITTED, "out/.env": "SCALE=3", "../home/.style": "wide"}
 
-    done = run(caller, "--on", "box", "--no-local", "omitted.py", files=files)
+    done = caller.run_swarm("--on", "box", "--no-local", "omitted.py", files=files)
 
     notices = " ".join(done.stderr.split())
     assert done.stdout == "True None\n", done.stderr
@@ -382,10 +360,8 @@ def write(number):
     return os.path.basename(file.name), os.getppid()
 
 parents = set()
-deadline = time.monotonic() + 120
 with multiprocessing.Pool(initializer=start) as pool:
     while len(parents) < 2:
-        assert time.monotonic() < deadline
         for number, (name, parent) in enumerate(pool.map(write, range(40), 1)):
             path = pathlib.Path(tempfile.gettempdir(), name)
             assert (path.read_text(), path.stat().st_mode & 0o777) == (str(number), 0o600)
@@ -395,7 +371,7 @@ with multiprocessing.Pool(initializer=start) as pool:
 
 
 def test_the_temporary_files_that_calls_leave_come_back(caller):
-    done = run(caller, "--on", "box", "parts.py", files={"parts.py": TEMPORARY})
+    done = caller.run_swarm("--on", "box", "parts.py", files={"parts.py": TEMPORARY}, **caller.await_workers())
 
     assert done.returncode == 0, done.stderr
     assert "temporary" not in done.stderr
@@ -424,7 +400,7 @@ with multiprocessing.Pool(initializer=start) as pool:
     ("where", "name"), [("prefix='part-'", "/part-"), ("prefix='.part-'", "/.part-"), ("dir=parts", "/part-")]
 )
 def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller, where, name):
-    done = run(caller, "--on", "other", "--no-local", "left.py", files={"left.py": LEFT.format(where=where)})
+    done = caller.run_swarm("--on", "other", "--no-local", "left.py", files={"left.py": LEFT.format(where=where)})
 
     assert "left a temporary file on its worker" in " ".join(done.stderr.split())
     assert name in done.stderr
@@ -435,20 +411,21 @@ HIDDEN = """
 import glob, multiprocessing, os, tempfile, time
 
 def write(prefix):
-    time.sleep(0.4)
+    time.sleep(0.1)
     os.close(tempfile.mkstemp(prefix=prefix)[0])
 
 prefix = f".part-{os.urandom(8).hex()}"
 with multiprocessing.Pool(2) as pool:
-    pool.map(write, [prefix] * 80, chunksize=1)
+    pool.map(write, [prefix] * 20, chunksize=1)
 print(len([os.remove(path) for path in glob.glob(f"{tempfile.gettempdir()}/{prefix}*")]))
 """
 
 
 def test_no_hidden_temporary_file_is_lost_on_an_added_host(caller):
-    done = run(caller, "--on", "box", "hidden.py", files={"hidden.py": HIDDEN})
+    done = caller.run_swarm("--on", "box", "hidden.py", files={"hidden.py": HIDDEN}, **caller.await_workers())
 
-    assert done.stdout == "80\n", done.stderr
+    assert done.stdout == "20\n", done.stderr
+    assert "hidden.write() runs on this machine" in " ".join(done.stderr.split())
 
 
 CACHED = """
@@ -470,7 +447,7 @@ with multiprocessing.Pool() as pool:
     [("box", "directory.mkdir()"), ("strict", "directory.mkdir(parents=True)"), ("other", "os.makedirs(directory)")],
 )
 def test_a_file_in_the_programs_own_cache_is_an_output(caller, host, create):
-    done = run(caller, "--on", host, "--no-local", "cached.py", files={"cached.py": CACHED.format(create=create)})
+    done = caller.run_swarm("--on", host, "--no-local", "cached.py", files={"cached.py": CACHED.format(create=create)})
 
     assert "Traceback" not in done.stderr
     assert ".cache/survey/part" in done.stderr

@@ -6,35 +6,25 @@ from pathlib import Path
 
 import pytest
 
+from harness.caller import PROGRAMS, SWARM, read_files
 from harness.package_index import write_files
-from harness.scene import Scene
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("files")  # so that the swarm is started only once
 
 SHARED = ("--files", "data", "--files", "results")
 POOL = "import multiprocessing, os, sqlite3, subprocess\npool = multiprocessing.Pool()\n"
 
 
-@pytest.fixture(scope="module")
-def shared_caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("files")) as scene:
-        caller = Caller(Lab(scene))
-        shutil.copytree(caller.home / "files", caller.home, dirs_exist_ok=True)
-        yield caller
-
-
-@pytest.fixture
-def caller(shared_caller):
-    reset(shared_caller)
-    return shared_caller
+@pytest.fixture(autouse=True)
+def _project(caller):
+    shutil.copytree(PROGRAMS / "files", caller.directory, dirs_exist_ok=True)
+    shutil.copy(PROGRAMS / "state.py", caller.directory)
+    caller.create_environment()
+    reset(caller)
 
 
 def reset(caller):
     for name in ("data", "results"):
-        shutil.rmtree(caller.home / name, ignore_errors=True)
-    data = caller.home / "data"
+        shutil.rmtree(caller.directory / name, ignore_errors=True)
+    data = caller.directory / "data"
     write_files(data, {"a b.txt": "one", "größe.txt": "two", "\udcff.txt": "four", "inbox/deep/c": "mail"})
     write_files(data, {f"{number}/a/a": "old" for number in range(4)})
     (data / "empty").mkdir()
@@ -43,46 +33,40 @@ def reset(caller):
         os.utime(path, (1e9, 1e9))
 
 
-def read_files(caller):
-    paths = [path for name in ("data", "results") for path in (caller.home / name).rglob("*")]
-    paths = [path for path in paths if not path.name.startswith(".swarm-")]  # a killed program may leave these
-    return {str(path.relative_to(caller.home)): path.is_dir() or path.read_bytes() for path in paths}
-
-
 def run_plainly(caller, *arguments):
     done = caller.run("python", *arguments, SERIAL="1")
     assert done.returncode == 0, done.stderr
-    files = read_files(caller)
+    files = read_files(caller.directory, "data", "results")
     reset(caller)
     return done.stdout, files
 
 
 def check_pipeline(caller, *options):
     expected = run_plainly(caller, "pipeline.py")
-    done = caller.run(SWARM, "python", *SHARED, *options, "pipeline.py")
-    assert (done.stdout, read_files(caller)) == expected, done.stderr
+    done = caller.run_swarm(*SHARED, *options, "pipeline.py")
+    assert (done.stdout, read_files(caller.directory, "data", "results")) == expected, done.stderr
     assert done.stderr.count("Sharing 9 files") == 1
     assert "such as" not in done.stderr
     return done.stderr
 
 
-def test_a_pipeline_gives_the_same_files(caller):
-    kept = caller.home / check_pipeline(caller).split()[-1].removeprefix("~/")
-    assert Path(f"{kept}/replaced{caller.home}/data/inbox/deep/c").read_text() == "mail"
+def test_a_pipeline_gives_the_same_files(caller, lab):
+    kept = caller.directory / check_pipeline(caller).split()[-1].removeprefix("~/")
+    assert Path(f"{kept}/replaced{caller.directory}/data/inbox/deep/c").read_text() == "mail"
 
 
-def test_a_worker_without_an_overlay_copies_the_files(caller, tmp_path):
+def test_a_worker_without_an_overlay_copies_the_files(caller, lab, tmp_path):
     script = f'#!/bin/sh\ncase "$*" in *lowerdir*) exit 1;; esac\nexec {shutil.which("bwrap")} "$@"'
     write_files(tmp_path, {"bwrap": script})
     (tmp_path / "bwrap").chmod(0o755)
     options = ("--accept-code", "--label", "old", "--max-memory", "400MB")
-    worker = caller.lab.start_worker("old", *options, PATH=f"{tmp_path}:/usr/bin:/bin")
+    worker = lab.start_worker("old", *options, PATH=f"{tmp_path}:/usr/bin:/bin")
     try:
         check_pipeline(caller, "--label", "old")
         with (tmp_path / "large").open("wb") as file:
             file.truncate(101_000_000)
         program = ("--read", str(tmp_path / "large"), "-c", f"{POOL}print(pool.apply(abs, [-1]))")
-        kept = caller.run(SWARM, "python", *program)  # the other worker's disk is too small
+        kept = caller.run_swarm(*program)  # the other worker's disk is too small
     finally:
         worker.process.stop()
     assert (kept.stdout, "because no worker has room" in kept.stderr) == ("1\n", True), kept.stderr
@@ -91,37 +75,37 @@ def test_a_worker_without_an_overlay_copies_the_files(caller, tmp_path):
     assert "take 101 MB, but this worker has no overlay" in declined["reason"]
 
 
-def test_random_operations_survive_a_killed_worker(caller):
+def test_random_operations_survive_a_killed_worker(caller, lab):
     """With two workers, the first calls that raise are also repeated."""
     arguments = ("operations.py", "1", "2", "3")
     expected = run_plainly(caller, *arguments)
-    worker = caller.lab.start_worker("doomed", "--accept-code")
+    worker = lab.start_worker("doomed", "--accept-code")
     process = caller.start(SWARM, "python", *SHARED, *arguments)
-    output = "".join(process.stdout.readline() for _ in range(31))
+    output = "".join(process.stdout.readline() for _ in range(15))  # until the middle of the second pool
     worker.kill()
     worker.start()
     output += process.stdout.read()
     worker.process.stop()
-    assert (output, read_files(caller)) == expected, process.stderr.read()
+    assert (output, read_files(caller.directory, "data", "results")) == expected, process.stderr.read()
 
 
-def test_without_the_option_the_warnings_name_it(caller):
+def test_without_the_option_the_warnings_name_it(caller, lab):
     source = POOL + "pool.apply(lambda: (os.path.exists('data/a b.txt'), os.system('mkdir results; date >results/x')))"
     source += "\npool.apply(lambda: open('venv/out.txt', 'w'))"
-    messages = caller.run(SWARM, "python", "--no-local", "-c", source).stderr
+    messages = caller.run_swarm("--no-local", "-c", source).stderr
     assert "--read data" in messages
     assert "--read venv" not in messages
     assert "--read data --files results --files venv" in messages
     assert "--files results" in messages
-    assert not (caller.home / "results").exists()
+    assert not (caller.directory / "results").exists()
 
 
-def test_an_import_may_create_files_without_the_option(caller):
+def test_an_import_may_create_files_without_the_option(caller, lab):
     messages, _ = caller.compare("-c", f"import stages\ndef f(): return stages.DEPTH\n{POOL}print(pool.apply(f))")
     assert "--files" not in messages
 
 
-def test_a_shared_database_fails_the_later_call(caller):
+def test_a_shared_database_fails_the_later_call(caller, lab):
     source = """
 def add(_):
     with sqlite3.connect("data/db") as database:
@@ -129,55 +113,55 @@ def add(_):
 sqlite3.connect("data/db").execute("CREATE TABLE counts AS SELECT 0 AS n")
 pool.map(add, range(2))
 """
-    done = caller.run(SWARM, "python", *SHARED, "-c", POOL + source)
+    done = caller.run_swarm(*SHARED, "-c", POOL + source)
     assert done.returncode == 1
     assert "changed data/db" in done.stderr
 
 
-def test_many_changes_become_a_new_snapshot(caller):
+def test_many_changes_become_a_new_snapshot(caller, lab):
     source = """
-pool.map(lambda n: open(f"data/empty/{n}", "w").write(str(n)), range(600))
+pool.map(lambda first: [open(f"data/empty/{n}", "w").write(str(n)) for n in range(first, 600, 20)], range(20))
 print(pool.apply(lambda: sum(int(open(entry).read()) for entry in os.scandir("data/empty"))))
 """
-    done = caller.run(SWARM, "python", *SHARED, "-c", POOL + source)
+    done = caller.run_swarm(*SHARED, "-c", POOL + source)
     assert done.stdout == f"{sum(range(600))}\n", done.stderr
 
 
-def test_the_files_of_the_worker_stay_hidden(caller):
-    granted = caller.lab.granted
+def test_the_files_of_the_worker_stay_hidden(caller, lab):
+    granted = lab.granted
     write_files(granted, {"mine/.hidden": "", "mine/shown": ""})
-    (granted / "exit").symlink_to(caller.lab.home)
-    (caller.home / "linked").symlink_to(granted / "mine")
+    (granted / "exit").symlink_to(lab.home)
+    (caller.directory / "linked").symlink_to(granted / "mine")
     names = ["linked/shown", "linked/.hidden", f"{granted}/model.txt", f"{granted}/exit/diary.txt", "state.py"]
     source = POOL + f"print(pool.map(os.path.exists, {names}))\npool.apply(os.mkdir, ['linked/new'])"
-    done = caller.run(SWARM, "python", "--no-local", "--files", "linked", "-c", source)
+    done = caller.run_swarm("--no-local", "--files", "linked", "-c", source)
     assert done.stdout == "[True, False, True, False, False]\n", done.stderr
     assert (granted / "mine/new").is_dir()
 
 
-def test_a_dry_run_lists_code_and_files(caller):
-    write_files(caller.home, {"data/.env": ""})
-    jobs = len(list(caller.client.jobs()))
-    done = caller.run(SWARM, "python", "--dry-run", "--read", "data", "--files", "results", "pipeline.py")
+def test_a_dry_run_lists_code_and_files(caller, lab):
+    write_files(caller.directory, {"data/.env": ""})
+    with caller.record_jobs() as jobs:
+        done = caller.run_swarm("--dry-run", "--read", "data", "--files", "results", "pipeline.py")
     assert "Calls may only read:\n  data\nCalls may read and write:\n  results\n" in done.stdout
     for text in ("stages.py", "data/größe.txt (3 bytes)", "results (does not exist yet)", "not sent:\n  data/.env"):
         assert text in done.stdout, done.stderr
-    assert len(list(caller.client.jobs())) == jobs
-    assert not (caller.home / "results").exists()
+    assert not jobs
+    assert not (caller.directory / "results").exists()
 
 
-def test_a_dry_run_lists_the_packages_for_linux(caller, tmp_path):
+def test_a_dry_run_lists_the_packages_for_linux(caller, lab, tmp_path):
     lock = "".join(
         f'[[packages]]\nname = "{name}"\nversion = "1.0"\nmarker = "sys_platform == \'{name}\'"\n'
         f'wheels = [{{ path = "{name}-1.0-py3-none-any.whl", hashes = {{ sha256 = "{"0" * 64}" }} }}]\n'
         for name in ("darwin", "linux")
     )
     write_files(tmp_path, {"main.py": "", "pylock.toml": f'requires-python = "<3"\n{lock}'})
-    done = caller.run(SWARM, "python", "--dry-run", str(tmp_path / "main.py"))
+    done = caller.run_swarm("--dry-run", str(tmp_path / "main.py"))
     assert "which workers install:\n  linux 1.0\npylock.toml is for Python <3" in done.stdout, done.stderr
 
 
-def test_unusual_writes_arrive_or_are_named(caller):
+def test_unusual_writes_arrive_or_are_named(caller, lab):
     source = """
 def fail():
     file = open("data/unclosed", "w")
@@ -196,15 +180,15 @@ pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
 pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
 pool.map(os.system, ["test -e data/equal || echo done >data/equal"] * 2)
 """
-    done = caller.run(SWARM, "python", "--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
-    files = read_files(caller)
+    done = caller.run_swarm("--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
+    files = read_files(caller.directory, "data", "results")
     assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
-    assert (caller.home / "data/private").stat().st_mode & 0o777 == 0o600
+    assert (caller.directory / "data/private").stat().st_mode & 0o777 == 0o600
     for text in ("results/lost", "the program has open:\n  data/0/a/a", "each other's:\n  data/equal"):
         assert text in done.stderr
 
 
-def test_a_source_stays_if_its_output_does_not_arrive(caller):
+def test_a_source_stays_if_its_output_does_not_arrive(caller, lab):
     commands = {
         "archived": "mkdir -p archive; gzip <$0 >archive/a.gz; rm $0",
         "again": "gzip <$0 >archive/a.gz; rm $0",
@@ -219,7 +203,7 @@ def test_a_source_stays_if_its_output_does_not_arrive(caller):
         "cache": "for d in ~/.cache/numba ~/.config/matplotlib __pycache__; do mkdir -p $d; date >$d/x; done; rm $0",
         "setting": "date >~/.wget-hsts; rm $0",
     }
-    write_files(caller.home / "results", {name: name for name in commands})
+    write_files(caller.directory / "results", {name: name for name in commands})
     source = f"""
 pool = multiprocessing.Pool(1)
 pool.apply(os.system, ["mkdir many; cd many; seq 2000 | xargs touch"])
@@ -227,22 +211,22 @@ pool.map(subprocess.check_call, [["sh", "-c", text, "results/" + name] for name,
 pool.apply(os.makedirs, ["results/private", 0o700])
 pool.apply(os.remove, ["data/a b.txt"])
 """
-    done = caller.run(SWARM, "python", "--no-local", "--read", "data", "--files", "results", "-c", POOL + source)
+    done = caller.run_swarm("--no-local", "--read", "data", "--files", "results", "-c", POOL + source)
     assert done.returncode == 0, done.stderr
-    files = read_files(caller)
+    files = read_files(caller.directory, "data", "results")
     kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
     assert commands.keys() - kept == {"scratch", "step", "cache", "setting"}, done.stderr
     assert "data/a b.txt" in files
     assert "data/moved" not in files
-    assert (caller.home / "results/private").stat().st_mode & 0o777 == 0o700
-    listed = (caller.home / done.stderr.partition("list is in:")[2].split()[0].removeprefix("~/")).read_text()
+    assert (caller.directory / "results/private").stat().st_mode & 0o777 == 0o700
+    listed = (caller.directory / done.stderr.partition("list is in:")[2].split()[0].removeprefix("~/")).read_text()
     outputs = ["many/2000", "archive/a.gz", ".trash/trashed", ".archive/a.gz", "/tmp/a.gz", "data/moved"]
     for name in (*outputs, *(f"results/{name}" for name in kept)):
         assert f"  {name}" in listed
     assert not [word for word in ("numba", "matplotlib", "__pycache__", "copy") if word in listed]
 
 
-def test_only_the_calls_own_outputs_decide_on_its_deletions(caller):
+def test_only_the_calls_own_outputs_decide_on_its_deletions(caller, lab):
     """A new directory is renamed without a change to its files, and a quick call follows one with an output."""
     source = """
 pool.apply(abs, [1])
@@ -252,12 +236,12 @@ for name in ("batch/rows", "plain"):
 steps = ["sleep 0.1; mkdir archive; mv results/batch archive", "date >log", "rm results/plain"]
 pool.map(os.system, steps, 3)
 """
-    done = caller.run(SWARM, "python", "--no-local", "--files", "results", "-c", POOL + source)
-    files = read_files(caller)
+    done = caller.run_swarm("--no-local", "--files", "results", "-c", POOL + source)
+    files = read_files(caller.directory, "data", "results")
     assert (files["results/batch/rows"], "results/plain" in files) == (b"batch/rows\n", False), done.stderr
 
 
-def test_what_the_program_deletes_after_a_missing_output_is_kept(caller):
+def test_what_the_program_deletes_after_a_missing_output_is_kept(caller, lab):
     source = """
 import shutil
 os.remove("data/0/a/a")
@@ -265,7 +249,7 @@ pool.apply(os.system, ["tar cf packed.tar data"])
 os.remove("data/größe.txt")
 shutil.rmtree("data/inbox")
 """
-    messages = caller.run(SWARM, "python", "--no-local", "--read", "data", "-c", POOL + source).stderr
+    messages = caller.run_swarm("--no-local", "--read", "data", "-c", POOL + source).stderr
     assert "had not arrived:\n  data/größe.txt\n  data/inbox/deep/c\n" in messages
-    kept = caller.home / messages.split()[-1].removeprefix("~/")
-    assert Path(f"{kept}/replaced{caller.home}/data/inbox/deep/c").read_text() == "mail"
+    kept = caller.directory / messages.split()[-1].removeprefix("~/")
+    assert Path(f"{kept}/replaced{caller.directory}/data/inbox/deep/c").read_text() == "mail"

@@ -4,9 +4,6 @@ import sys
 
 import pytest
 
-from harness.lab_hosts.caller import Caller
-from tests.acceptance.test_hosts import run
-
 #: The variable looks secret, so the host does not get it.
 HOST = "env -u SORT_KEY -C / SWARM_PROCESSES=1"
 PROGRAM = """
@@ -37,9 +34,9 @@ os.execvp(sys.argv[1], sys.argv[1:])
 """
 
 
-@pytest.fixture
-def caller(tmp_path):
-    return Caller(tmp_path, {"SORT_KEY": "name"}, files=0)
+@pytest.fixture(autouse=True)
+def _sort_key(caller, host_project):
+    caller.variables["SORT_KEY"] = "name"
 
 
 def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
@@ -50,7 +47,7 @@ def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
             pool.map(function, range(count, count := count + 50))
         print(count)
 """
-    done = run(caller, "--on", HOST, "main.py", files={"main.py": source})
+    done = caller.run_swarm("--on", HOST, "main.py", files={"main.py": source})
 
     for name, line, count in zip(("probed", "sorted"), ("{}", "{} name"), done.stdout.split(), strict=True):
         assert sorted((caller.directory / name).read_text().splitlines()) == sorted(map(line.format, range(int(count))))
@@ -62,7 +59,7 @@ def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
 def test_the_summary_names_the_calls_that_cannot_move(caller):
     source = f"{PROGRAM}    pool.apply(probe, [0]), pool.map(sort, [1, 2]), print(pool.apply(os.getenv, ['PWD']))"
 
-    done = run(caller, "--on", HOST, "--no-local", "main.py", files={"main.py": source})
+    done = caller.run_swarm("--on", HOST, "--no-local", "main.py", files={"main.py": source})
 
     assert (done.returncode, done.stdout) == (0, f"{caller.directory}\n")
     summary = done.stderr.partition("Results may be wrong.")[2].splitlines()
@@ -72,8 +69,8 @@ def test_the_summary_names_the_calls_that_cannot_move(caller):
 def test_a_host_that_forbids_the_supervisor_works_and_says_so_once(caller):
     files = {"main.py": f"{PROGRAM}    pool.map(probe, [1, 1])", "confine.py": CONFINE}
 
-    done = run(
-        caller, "--on", f"{HOST} {sys.executable} {caller.directory}/confine.py", "--no-local", "main.py", files=files
+    done = caller.run_swarm(
+        "--on", f"{HOST} {sys.executable} {caller.directory}/confine.py", "--no-local", "main.py", files=files
     )
 
     assert (caller.directory / "probed").read_text() == "1\n1\n", done.stderr

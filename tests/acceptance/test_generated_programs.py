@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from harness.generated_programs.generator import BOTH_LANES, RESUMED, Program
+from harness.generated_programs.runner import Runner
 from harness.scene import PROJECT
 from harness.tied import tied
 
@@ -21,16 +23,26 @@ def test_programs_without_a_login_equal_python():
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize(("mode", "seeds", "seconds"), [("resumed", "2,9,83", 2), ("both-lanes", "2,10", 12)])
-def test_programs_that_resume_or_use_a_worker_equal_python(mode, seeds, seconds):
-    # On a busy machine, a program may end before the worker has joined, or before any result has been recorded.
-    for factor in (1, 6):
-        done = check(mode, seeds, f"--seconds={seconds * factor}")
-        assert f" {len(seeds.split(','))} equal\n" in done.stdout, done.stdout + done.stderr
-        if done.returncode == 0:
-            break
+def compare(caller, program, total_s):
+    runner = Runner(caller, caller.directory, total_s)
+    found = runner.run_swarm(program)
+    assert found.outcome == runner.get_expected(program), found.messages
+    return found
 
-    assert done.returncode == 0, done.stdout
+
+@pytest.mark.parametrize(("seed", "reuses"), [(2, True), (9, False), (83, True)])
+def test_programs_that_resume_equal_python(caller, seed, reuses):
+    """Program 9 empties the log that its calls append to, so they must run again."""
+    found = compare(caller, Program(seed, RESUMED), total_s=2)
+
+    assert bool(found.reused_calls) == reuses, found.messages
+
+
+@pytest.mark.parametrize("seed", [2, 10])
+def test_programs_that_use_a_worker_equal_python(caller, lab, seed):
+    found = compare(caller, Program(seed, BOTH_LANES), total_s=8)
+
+    assert min(found.own_calls, found.worker_calls) > 0, found.messages
 
 
 def test_a_command_that_changes_the_results_fails_the_check(tmp_path):

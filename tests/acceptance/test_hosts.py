@@ -1,42 +1,31 @@
 """``swarm python --on``. ``scripts/checks/hosts`` has further scenarios, such as failing networks."""
 
-import os
 import re
-import subprocess
-import sys
+import shutil
 import textwrap
 
 import pytest
 
 from harness.lab_hosts import open_lab
-from harness.lab_hosts.caller import Caller
 from harness.lab_hosts.scenarios import check_bare_hosts
 from harness.lab_hosts.slurm_scenarios import check_batch_script
 from harness.package_index import write_files
-from harness.patience import TEST_TIMEOUT_S
-from harness.scene import command, until
+from harness.scene import until
 
-SWARM_PYTHON = (*command("swarm"), "python")
 #: This machine shares its own files, so calls run in place.
 HERE = "env SWARM_PROCESSES=1"
 
 
-@pytest.fixture
-def caller(tmp_path):
+@pytest.fixture(autouse=True)
+def _own_temporary_directory(caller, host_project, tmp_path):
     (tmp_path / "tmp").mkdir()
-    return Caller(tmp_path, {"TMPDIR": str(tmp_path / "tmp")}, files=4)
-
-
-def run(caller, *arguments, files=None, launcher=SWARM_PYTHON):
-    write_files(caller.directory, {name: textwrap.dedent(text) for name, text in (files or {}).items()})
-    options = {"cwd": caller.directory, "env": os.environ | caller.variables, "timeout": TEST_TIMEOUT_S}
-    return subprocess.run([*launcher, *arguments], capture_output=True, text=True, check=False, **options)
+    caller.variables["TMPDIR"] = str(tmp_path / "tmp")
 
 
 def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(caller):
     caller.variables["API_TOKEN"] = "k3Jx9QmZ7vTb2LwP5nRd"
 
-    with caller.start("--on", HERE, "both_lanes.py") as terminal:
+    with caller.watch("--on", HERE, "both_lanes.py") as terminal:
         until(lambda: "API_TOKEN" in terminal.output or terminal.process.poll(), "the notice about the secret")
         (caller.directory / "stop").touch()
         assert terminal.wait() == 0
@@ -48,12 +37,12 @@ def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(cal
 
 def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
-        check_bare_hosts(lab, tmp_path)
+        check_bare_hosts(lab, tmp_path / "user")
 
 
 def test_the_guides_batch_script_uses_every_node_of_a_slurm_job(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
-        check_batch_script(lab, tmp_path)
+        check_batch_script(lab, tmp_path / "user")
 
 
 ABSOLUTE = """
@@ -71,16 +60,15 @@ with multiprocessing.Pool() as pool:
 """
 
 
-def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(tmp_path):
-    with open_lab(tmp_path / "lab") as lab:
-        lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
-        caller = Caller(tmp_path, lab.variables)
-        expected, files = caller.run_plain("convert.py", "0")
+@pytest.mark.xdist_group("ssh_hosts")
+def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(caller, ssh_hosts):
+    shutil.rmtree(caller.variables["XDG_CONFIG_HOME"])  # the host must not be an added one
+    expected, files = caller.run_plain("convert.py", "0")
 
-        done = run(caller, "--on", "strict", "--no-local", "--read", "data", "--files", "out", "convert.py", "0")
-        returned = caller.take_files()
-        (caller.directory / "absolute.py").write_text(ABSOLUTE)
-        stray = run(caller, "--on", "strict", "--no-local", "--files", "data", "--files", "out", "absolute.py")
+    done = caller.run_swarm("--on", "strict", "--no-local", "--read", "data", "--files", "out", "convert.py", "0")
+    returned = caller.take_files()
+    (caller.directory / "absolute.py").write_text(ABSOLUTE)
+    stray = caller.run_swarm("--on", "strict", "--no-local", "--files", "data", "--files", "out", "absolute.py")
 
     assert done.stdout.strip() == expected, done.stderr
     assert returned == files
@@ -93,10 +81,10 @@ def test_a_host_without_user_namespaces_gets_shared_files_by_relative_paths(tmp_
 def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     arguments = ("--on", HERE, "--no-local", "convert.py", "0")
 
-    first = run(caller, *arguments)
-    unchanged = run(caller, "--resume", *arguments)
+    first = caller.run_swarm(*arguments)
+    unchanged = caller.run_swarm("--resume", *arguments)
     (caller.directory / "data/03.txt").write_text("new")
-    second = run(caller, "--resume", *arguments)
+    second = caller.run_swarm("--resume", *arguments)
 
     assert first.stdout == "[0, 7, 14, 21]\n", first.stderr
     assert "joined in place with 1 core" in first.stderr
@@ -126,11 +114,11 @@ def test_in_place_the_supervisors_record_decides_which_calls_repeat(caller, tmp_
     arguments = ("--on", HERE, "--no-local", "--resume", "main.py")
     (tmp_path / "far").mkdir()
 
-    first = run(caller, *arguments, files={"main.py": program})
+    first = caller.run_swarm(*arguments, files={"main.py": program})
     (tmp_path / "far/1").unlink()
     (caller.directory / "data/02.txt").touch()
     (caller.directory / "data/03.txt").touch()
-    second = run(caller, *arguments)
+    second = caller.run_swarm(*arguments)
 
     assert [mark in first.stdout for mark in second.stdout.split()] == [True, False, True, False], second.stderr
     assert (tmp_path / "far/1").read_text() == (caller.directory / "data/01.txt").read_text()
@@ -152,7 +140,7 @@ def test_calls_move_here_once_the_private_root_has_reached_the_limit(caller):
     caller.variables["SWARM_JOURNAL_MB"] = "5"
     (caller.directory / "main.py").write_text(textwrap.dedent(program))
 
-    with caller.start("--on", f"{HERE} PLACE=lab1", "main.py") as terminal:
+    with caller.watch("--on", f"{HERE} PLACE=lab1", "main.py") as terminal:
         until(lambda: "The rest of the program" in terminal.output or terminal.process.poll(), "the notice")
         (caller.directory / "stop").touch()
         assert terminal.wait() == 0
@@ -177,7 +165,7 @@ def test_calls_in_place_lack_no_package_and_a_replaced_submit_sees_them(caller):
             pool.submit = watch
             print(*pool.map(add, [1, 2]), *pool.map(add, [3, 4, 5], chunksize=2), sep="\\n")
     """
-    done = run(caller, "--on", f"{HERE} HOSTNAME=lab1", "--no-local", "main.py", files={"main.py": program})
+    done = caller.run_swarm("--on", f"{HERE} HOSTNAME=lab1", "--no-local", "main.py", files={"main.py": program})
 
     assert done.stdout.splitlines() == 4 * ["submitted"] + [f"{count} on lab1" for count in range(1, 6)], done.stderr
     assert "numpy" not in done.stderr
@@ -199,7 +187,7 @@ def test_a_call_that_loses_its_host_runs_again_and_its_file_is_named(caller):
             print(pool.map(work, range(2, 6), 1))
     """
 
-    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": program})
+    done = caller.run_swarm("--on", HERE, "--no-local", "main.py", files={"main.py": program})
 
     assert done.stdout == "[2, 3, 4, 5]\n", done.stderr
     assert done.stderr.count(": lost") == 2
@@ -229,7 +217,7 @@ def test_a_host_imports_the_code_that_the_program_has_and_replaces_no_file(calle
         "logged.py": "log = open('run.log', 'w')\ndef work(_): return 1",
     }
 
-    done = run(caller, "--on", HERE, "--no-local", "main.py", files=files)
+    done = caller.run_swarm("--on", HERE, "--no-local", "main.py", files=files)
 
     assert done.stdout == "[True]\n", done.stderr
     assert "importing the program's modules again would change run.log" in done.stderr
@@ -266,7 +254,7 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
                 print("no connection")
     """
 
-    done = run(caller, "main.py", files={"main.py": program}, launcher=[sys.executable])
+    done = caller.run("python", "main.py", files={"main.py": program})
 
     assert done.stdout.splitlines() == ["1", "200", *["404"] * 13, "405", "no connection"], done.stderr
 
@@ -274,8 +262,8 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
 def test_without_a_working_place_calls_run_here_unless_that_is_forbidden(caller):
     places = ("--on", "sh -c 'echo no such partition >&2; exit 1'", "--on", "no-such-program -x")
 
-    with_local = run(caller, *places, "sleep.py", "6", "1")
-    alone = run(caller, *places, "--no-local", "sleep.py", "6", "1")
+    with_local = caller.run_swarm(*places, "sleep.py", "6", "1")
+    alone = caller.run_swarm(*places, "--no-local", "sleep.py", "6", "1")
 
     assert (with_local.returncode, with_local.stdout) == (0, "first result\n6\n"), with_local.stderr
     assert (alone.returncode, alone.stdout) == (1, "")
@@ -293,7 +281,7 @@ def test_a_file_that_the_script_never_closes_is_complete(caller):
         pool = multiprocessing.Pool(2, start)
         print(pool.map(abs, [-1, -2]), file=out)
         """
-    done = run(caller, "--on", HERE, "--no-local", "main.py", files={"main.py": source})
+    done = caller.run_swarm("--on", HERE, "--no-local", "main.py", files={"main.py": source})
     assert (caller.directory / "out.txt").read_text() == "[1, 2]\n"
     assert "Traceback" not in done.stderr
 
@@ -337,7 +325,7 @@ def test_calls_in_place_have_the_programs_variables_and_run_once(caller):
     (caller.directory / "tools/sort").chmod(0o755)
     caller.variables |= {"BASH_FUNC_by_key%%": "() { echo function; }", "REMOVED": "1", "HOSTNAME": "login"}
 
-    done = run(caller, "--on", f"{HERE} CUDA_VISIBLE_DEVICES=0,1 HOSTNAME=node", "--no-local", "main.py")
+    done = caller.run_swarm("--on", f"{HERE} CUDA_VISIBLE_DEVICES=0,1 HOSTNAME=node", "--no-local", "main.py")
 
     assert done.stdout.splitlines() == [
         "own function 1 unset node data",
@@ -373,8 +361,8 @@ if __name__ == "__main__":
 def test_sets_nans_and_constants_in_globals_are_as_in_the_standard_pools(caller):
     caller.variables["PYTHONHASHSEED"] = "1"
     files = {"inherited.py": INHERITED, "tables.py": "NUMBERS = frozenset([7, 15])"}
-    expected = run(caller, "inherited.py", files=files, launcher=[sys.executable])
-    done = run(caller, "--on", HERE, "--no-local", "inherited.py")
+    expected = caller.run("python", "inherited.py", files=files)
+    done = caller.run_swarm("--on", HERE, "--no-local", "inherited.py")
     assert "3 calls ran on" in done.stderr
     assert done.stdout == expected.stdout
 
@@ -397,7 +385,7 @@ print(multiprocessing.Pool(2, start, [Options()]).apply(describe))
 
 
 def test_values_have_the_command_line_while_they_are_loaded(caller):
-    done = run(caller, "--on", HERE, "--no-local", "options.py", "fast", files={"options.py": READS_ARGUMENTS})
+    done = caller.run_swarm("--on", HERE, "--no-local", "options.py", "fast", files={"options.py": READS_ARGUMENTS})
     assert "1 call ran on" in done.stderr
     assert done.stdout == "(['fast'], ['fast'])\n"
 
@@ -416,8 +404,8 @@ print(joblib.Parallel(2)([joblib.delayed(find)(), joblib.delayed(find_later)()])
 
 def test_with_joblib_the_script_has_a_copy_of_a_list_that_it_imports(caller):
     files = {"names.py": TWO_NAMES, "tables.py": "from math import nan; ALIAS = FIRST = [nan]; SECOND = [nan]"}
-    expected = run(caller, "names.py", files=files, launcher=[sys.executable])
-    done = run(caller, "--on", HERE, "--no-local", "names.py")
+    expected = caller.run("python", "names.py", files=files)
+    done = caller.run_swarm("--on", HERE, "--no-local", "names.py")
     assert "2 calls ran on" in done.stderr
     assert done.stdout == expected.stdout == "[[False, True, True], (False, True, True, False)]\n"
 
@@ -443,7 +431,9 @@ print(multiprocessing.Pool(2, list.append, ({}, 2)).apply(count))
 
 def test_calls_run_again_once_a_copy_replaces_a_shared_object(caller):
     def resume(saved, argument):
-        return run(caller, "--local", "--resume", "aliases.py", files={"aliases.py": ALIASES.format(saved, argument)})
+        return caller.run_swarm(
+            "--local", "--resume", "aliases.py", files={"aliases.py": ALIASES.format(saved, argument)}
+        )
 
     assert resume("ROWS", "ROWS").stdout == "(2, 2)\n"
     assert "Reused the result" in resume("ROWS", "ROWS").stderr
@@ -452,15 +442,15 @@ def test_calls_run_again_once_a_copy_replaces_a_shared_object(caller):
 
 
 def test_a_resumed_run_calls_a_deleted_output_missing(caller):
-    run(caller, "--local", "writer.py", files={"writer.py": WRITER})
+    caller.run_swarm("--local", "writer.py", files={"writer.py": WRITER})
     (caller.directory / "second").unlink()
-    done = run(caller, "--local", "--resume", "writer.py")
+    done = caller.run_swarm("--local", "--resume", "writer.py")
     assert (done.stdout, (caller.directory / "second").read_text()) == ("[5, 6]\n", "second")
     assert "second was missing." in done.stderr
 
 
 def test_a_read_path_that_the_program_does_not_create_gets_a_hint(caller):
-    done = run(caller, "--local", "--read", "dtaa", "--read", "new", "-c", "open('new', 'w'); open('dtaa')")
+    done = caller.run_swarm("--local", "--read", "dtaa", "--read", "new", "-c", "open('new', 'w'); open('dtaa')")
     assert re.findall(r"--read (\w+): there is no such path", done.stderr) == ["dtaa"], done.stderr
-    done = run(caller, "--local", "--read", "scratch", "-c", "import os; os.mkdir('scratch'); os.rmdir('scratch')")
+    done = caller.run_swarm("--local", "--read", "scratch", "-c", "import os; os.mkdir('scratch'); os.rmdir('scratch')")
     assert "no such path" not in done.stderr

@@ -4,16 +4,10 @@ import os
 import shutil
 import socket
 
-import pytest
-
+from harness.code_swarm import is_stored
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
 from tests.conda_environment import COMPILED, SITE, add_package, add_python, install_compiled
-
-pytestmark = pytest.mark.xdist_group("installed")  # so that the swarm is started only once
 
 KEY = "planted-key-in-the-environment"
 TILES = """
@@ -45,26 +39,15 @@ print(sorted(results))
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("installed")) as scene:
-        yield Caller(Lab(scene))
-
-
 def create_environment(caller, name):
     """Return a conda environment with a compiled package, and the variables with which it is active."""
-    prefix = caller.home / name
+    prefix = caller.directory / name
     add_python(prefix)
     install_compiled(prefix / SITE, "native")
     return prefix, {"PATH": f"{prefix}/bin:/usr/bin:/bin", "CONDA_PREFIX": str(prefix)}
 
 
-def read_unpacked(caller):
-    files = caller.lab.worker.data.glob("inputs/work-installed-*/**/*")
-    return b"".join(file.read_bytes() for file in files if not file.is_symlink() and file.is_file())
-
-
-def test_a_conda_environment_is_sent_once_and_without_its_secrets(caller):
+def test_a_conda_environment_is_sent_once_and_without_its_secrets(caller, lab):
     prefix, variables = create_environment(caller, "geo")
     files = {
         "bin/tiler": '#!/bin/sh\necho "$1 $(cat "$TILER_DATA/grid")"',
@@ -73,7 +56,7 @@ def test_a_conda_environment_is_sent_once_and_without_its_secrets(caller):
     }
     add_package(prefix, "tiler", files, {"share/current": "v1"})
     write_files(prefix, {"share/v1/deploy.txt": KEY, "conda-meta/history": KEY})
-    write_files(caller.home, {"tiles.py": TILES})
+    write_files(caller.directory, {"tiles.py": TILES})
     variables |= {"TILER_DATA": f"{prefix}/share/current", "TILER_TOKEN": KEY}
 
     first, functions = caller.compare("tiles.py", **variables)
@@ -88,15 +71,14 @@ def test_a_conda_environment_is_sent_once_and_without_its_secrets(caller):
     assert "may be secret, and stay here: TILER_TOKEN" in " ".join(first.split())
     assert "which the root already has" in second
     assert "Sending 3 kB of installed files" in third.replace("3.0", "3")
-    assert b"mercator" in read_unpacked(caller)
-    assert KEY.encode() not in read_unpacked(caller)
-    assert not any(KEY.encode() in file.read_bytes() for file in caller.lab.worker.data.glob("inputs/*/data"))
+    assert is_stored("mercator", *lab.worker.data.glob("inputs/work-installed-*"))
+    assert not is_stored(KEY, lab.worker.data / "inputs")
 
 
-def test_links_and_variables_do_not_lead_out_of_the_sandbox(caller):
+def test_links_and_variables_do_not_lead_out_of_the_sandbox(caller, lab):
     prefix, variables = create_environment(caller, "hostile")
-    others = caller.lab.worker.data / "inputs"
-    targets = (caller.lab.home, others, "../" * 30 + str(others), "../" * (len(prefix.parts) + 2), f"/oldroot{others}")
+    others = lab.worker.data / "inputs"
+    targets = (lab.home, others, "../" * 30 + str(others), "../" * (len(prefix.parts) + 2), f"/oldroot{others}")
     links = {f"share/{number}": target for number, target in enumerate(targets)}
     add_package(prefix, "links", {"etc/conda/activate.d/loader.sh": "export LD_BIND_NOW=1"}, links)
     source = f"""
@@ -109,7 +91,7 @@ with multiprocessing.Pool(2) as pool:
     print(pool.map(has_variable, [1, "self"]), pool.map(look, range({len(links)})))
 """
 
-    done = caller.run(SWARM, "python", "--no-local", "-c", source, LD_BIND_NOW="1", **variables)
+    done = caller.run_swarm("--no-local", "-c", source, LD_BIND_NOW="1", **variables)
 
     assert done.stdout.startswith("[False, True] [("), done.stderr  # the first process is bubblewrap's
     assert "diary.txt" not in done.stdout
@@ -117,7 +99,7 @@ with multiprocessing.Pool(2) as pool:
     assert "looked for files that only this machine has" in done.stderr
 
 
-def test_calls_that_need_what_a_user_has_added_to_an_environment_run_here(caller):
+def test_calls_that_need_what_a_user_has_added_to_an_environment_run_here(caller, lab):
     prefix, variables = create_environment(caller, "extended")
     add_package(prefix, "ocr", {"bin/ocr": "#!/bin/sh\necho text", "share/ocr/english": "", "share/fonts/serif": ""})
     (prefix / "bin/read-page").symlink_to("ocr")
@@ -133,7 +115,7 @@ def read(_):
 with multiprocessing.Pool(2) as pool:
     print([pool.map(function, [0]) for function in (list_fonts, list_languages, read)])
 """
-    write_files(caller.home, {"pages.py": source})
+    write_files(caller.directory, {"pages.py": source})
 
     messages, _ = caller.compare("pages.py", **variables)
 
@@ -142,8 +124,8 @@ with multiprocessing.Pool(2) as pool:
     assert "read() runs on this machine" in messages
 
 
-def test_a_compiled_package_joins_the_wheels_and_an_illegal_instruction_is_the_workers_lack(caller):
-    install_compiled(caller.home / "venv" / SITE, "tuned")
+def test_a_compiled_package_joins_the_wheels_and_an_illegal_instruction_is_the_workers_lack(caller, lab):
+    install_compiled(caller.create_environment(), "tuned")
     source = """
 import multiprocessing, os, signal, socket, tuned
 def locate(_):
@@ -155,7 +137,7 @@ def multiply(number):
 with multiprocessing.Pool(2) as pool:
     print(pool.map(locate, [0]), pool.map(multiply, [21]))
 """
-    write_files(caller.home, {"tuning.py": source})
+    write_files(caller.directory, {"tuning.py": source})
 
     messages, functions = caller.compare("tuning.py")
 
@@ -165,33 +147,33 @@ with multiprocessing.Pool(2) as pool:
     assert "SIGILL" in messages
 
 
-def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller):
-    add_package(caller.home / "newer", "coreutils", {"bin/factor": "#!/bin/sh\necho newer"})
+def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller, lab):
+    add_package(caller.directory / "newer", "coreutils", {"bin/factor": "#!/bin/sh\necho newer"})
     source = (
         "import multiprocessing, os\nprint(multiprocessing.Pool(2).map(lambda n: os.popen(f'factor {n}').read(), [6]))"
     )
-    path = os.pathsep.join([f"{caller.home}/newer/bin", caller.build_environment()["PATH"]])
+    path = os.pathsep.join([f"{caller.directory}/newer/bin", caller.variables["PATH"]])
 
-    done = caller.run(SWARM, "python", "-c", source, PATH=path)
+    done = caller.run_swarm("-c", source, PATH=path)
 
     assert done.stdout == "['newer\\n']\n", done.stderr
     assert "  factor\nTo send it from Linux, add --with-local or --on." in done.stderr
 
 
-def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_local(caller):
-    add_package(caller.home / "tools", "aligner", {"bin/aligner": "#!/bin/sh\nprintf ACGT"})
+def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_local(caller, lab):
+    add_package(caller.directory / "tools", "aligner", {"bin/aligner": "#!/bin/sh\nprintf ACGT"})
     write_files(
-        caller.home, {"study/align.py": UNTIL_HELPED, "study/kernels/__init__.py": "", "study/.gitignore": "*.so"}
+        caller.directory, {"study/align.py": UNTIL_HELPED, "study/kernels/__init__.py": "", "study/.gitignore": "*.so"}
     )
-    shutil.copy(COMPILED, caller.home / "study/kernels")
-    path = os.pathsep.join([f"{caller.home}/tools/bin", caller.build_environment()["PATH"]])
+    shutil.copy(COMPILED, caller.directory / "study/kernels")
+    path = os.pathsep.join([f"{caller.directory}/tools/bin", caller.variables["PATH"]])
 
-    done = caller.run(SWARM, "python", "--with-local", "study/align.py", PATH=path)
-    plan = caller.run(SWARM, "python", "--dry-run", "study/align.py", PATH=path)
-    fuller_plan = caller.run(SWARM, "python", "--dry-run", "--with-local", "study/align.py", PATH=path)
+    done = caller.run_swarm("--with-local", "study/align.py", PATH=path, **caller.await_workers())
+    plan = caller.run_swarm("--dry-run", "study/align.py", PATH=path)
+    fuller_plan = caller.run_swarm("--dry-run", "--with-local", "study/align.py", PATH=path)
 
     expected = sorted(("ACGTkernels._speedups", host) for host in ("sandbox", socket.gethostname()))
     assert done.stdout == f"{expected}\n", done.stderr
     assert "the conda environment tools, with 1 package\n" in done.stderr
     assert "which is not sent, because it is compiled" in plan.stdout
-    assert f"one of their programs:\n  {caller.home}/tools (" in fuller_plan.stdout
+    assert f"one of their programs:\n  {caller.directory}/tools (" in fuller_plan.stdout

@@ -2,13 +2,9 @@
 
 import pytest
 
-from tests.acceptance.test_own_lane import environment, user
 
-__all__ = ["environment", "user"]
-
-
-def test_ctrl_c_lets_calls_finish_and_clean_up(user):
-    user.compare("""
+def test_ctrl_c_lets_calls_finish_and_clean_up(caller):
+    caller.compare_source("""
         import concurrent.futures, multiprocessing, os, signal, time
         signal.signal(signal.SIGINT, signal.default_int_handler)
         IGNORE = {"initializer": signal.signal, "initargs": (signal.SIGINT, signal.SIG_IGN)}
@@ -45,8 +41,8 @@ def test_ctrl_c_lets_calls_finish_and_clean_up(user):
         """)
 
 
-def test_an_uncaught_ctrl_c_waits_for_an_executor(user):
-    done = user.run("""
+def test_an_uncaught_ctrl_c_waits_for_an_executor(caller):
+    done = caller.run_source("""
         import concurrent.futures, time
         executor = concurrent.futures.ProcessPoolExecutor(1)
         executor.submit(time.sleep, 0.2)
@@ -56,8 +52,8 @@ def test_an_uncaught_ctrl_c_waits_for_an_executor(user):
     assert done.stdout == "saved\n"
 
 
-def test_ended_pools_keep_no_processes_or_descriptors(user):
-    user.compare("""
+def test_ended_pools_keep_no_processes_or_descriptors(caller):
+    caller.compare_source("""
         import concurrent.futures, multiprocessing, os, time
         def use_executor():
             with concurrent.futures.ProcessPoolExecutor(1) as executor:
@@ -77,8 +73,8 @@ def test_ended_pools_keep_no_processes_or_descriptors(user):
         """)
 
 
-def test_a_terminated_pool_starts_no_further_call(user):
-    user.compare("""
+def test_a_terminated_pool_starts_no_further_call(caller):
+    caller.compare_source("""
         import multiprocessing, signal, sys, time
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
         STARTED = multiprocessing.Semaphore(0)
@@ -97,8 +93,8 @@ def test_a_terminated_pool_starts_no_further_call(user):
         """)
 
 
-def test_a_pool_repeats_an_initializer_that_has_failed(user):
-    user.compare("""
+def test_a_pool_repeats_an_initializer_that_has_failed(caller):
+    caller.compare_source("""
         import multiprocessing, os, sys
         def fail_once():
             if not os.path.exists(str(os.getppid())):
@@ -118,8 +114,8 @@ def test_a_pool_repeats_an_initializer_that_has_failed(user):
         """)
 
 
-def test_programs_can_watch_the_backlog(user):
-    user.compare("""
+def test_programs_can_watch_the_backlog(caller):
+    caller.compare_source("""
         import concurrent.futures, multiprocessing, time
         RELEASED = multiprocessing.Event()
         def wait(_):
@@ -135,8 +131,8 @@ def test_programs_can_watch_the_backlog(user):
         """)
 
 
-def test_a_result_that_cannot_be_pickled_has_the_standard_message(user):
-    user.compare("""
+def test_a_result_that_cannot_be_pickled_has_the_standard_message(caller):
+    caller.compare_source("""
         import multiprocessing
         class Handle(int):
             def __reduce_ex__(self, _):
@@ -147,8 +143,8 @@ def test_a_result_that_cannot_be_pickled_has_the_standard_message(user):
         """)
 
 
-def test_a_blocked_imap_does_not_stop_other_maps(user):
-    done = user.run("""
+def test_a_blocked_imap_does_not_stop_other_maps(caller):
+    done = caller.run_source("""
         import multiprocessing, queue
         with multiprocessing.Pool(1) as pool:
             blocked = pool.imap(abs, iter(queue.Queue().get, None))
@@ -157,8 +153,8 @@ def test_a_blocked_imap_does_not_stop_other_maps(user):
     assert (done.stdout, done.stderr) == ("[1] [2]\n", "")
 
 
-def test_a_call_may_create_a_pool_but_joblib_starts_none(user):
-    done = user.run("""
+def test_a_call_may_create_a_pool_but_joblib_starts_none(caller):
+    done = caller.run_source("""
         import joblib, multiprocessing, os
         def nest():
             with multiprocessing.Pool(1) as pool:
@@ -173,8 +169,8 @@ def test_a_call_may_create_a_pool_but_joblib_starts_none(user):
     assert done.stdout == "(True, True, True)\n", done.stderr
 
 
-def test_an_exception_arrives_although_its_constructor_takes_other_arguments(user):
-    done = user.run("""
+def test_an_exception_arrives_although_its_constructor_takes_other_arguments(caller):
+    done = caller.run_source("""
         import concurrent.futures, joblib, multiprocessing
         class Bad(Exception):
             def __init__(self, row, why):
@@ -201,8 +197,8 @@ def test_an_exception_arrives_although_its_constructor_takes_other_arguments(use
     assert done.stdout == f"{raised * 2}[Bad('4: returned')]\n{raised}", done.stderr
 
 
-def test_new_interpreters_can_import_this_project(user):
-    done = user.run("""
+def test_new_interpreters_can_import_this_project(caller):
+    done = caller.run_source("""
         import multiprocessing, swarm
         if __name__ == "__main__":
             with swarm.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as executor:
@@ -213,8 +209,8 @@ def test_new_interpreters_can_import_this_project(user):
 
 
 @pytest.mark.parametrize("ending", ["pass", "pool.terminate()"])
-def test_the_globals_of_the_script_are_finalized_at_exit(user, ending):
-    user.compare(f"""
+def test_the_globals_of_the_script_are_finalized_at_exit(caller, ending):
+    caller.compare_source(f"""
         import multiprocessing, os
         class Owner:
             def __del__(self):
@@ -230,8 +226,8 @@ def test_the_globals_of_the_script_are_finalized_at_exit(user, ending):
         """)
 
 
-def test_ending_a_pool_with_unsent_calls_raises_no_sigpipe(user):
-    done = user.run("""
+def test_ending_a_pool_with_unsent_calls_raises_no_sigpipe(caller):
+    done = caller.run_source("""
         import multiprocessing, signal, time
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         with multiprocessing.Pool(1) as pool:
@@ -244,8 +240,8 @@ def test_ending_a_pool_with_unsent_calls_raises_no_sigpipe(user):
     assert (done.returncode, done.stdout) == (0, "done\n")
 
 
-def test_the_error_for_an_unpicklable_result_shows_it_after_one_attempt(user):
-    user.compare("""
+def test_the_error_for_an_unpicklable_result_shows_it_after_one_attempt(caller):
+    caller.compare_source("""
         import dataclasses, multiprocessing
         @dataclasses.dataclass
         class Handle:

@@ -3,17 +3,10 @@
 import socket
 import textwrap
 
-import pytest
-
 from harness.package_index import write_files
-from harness.scene import Scene
 from swarm.content.environment import Kind
 from swarm.pool.bundles import read_environment
 from swarm.wire import NewTask, Requires
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("observations")  # so that the swarm is started only once
 
 PROGRAM = """
 import asyncio, contextlib, multiprocessing, os, shutil, socket, subprocess, sys, tempfile, urllib.request
@@ -28,20 +21,14 @@ if __name__ == "__main__":
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("observations")) as scene:
-        yield Caller(Lab(scene))
-
-
 def observe(caller, body, *options, calls=1):
     """Run a function's body in successive tasks. Return the finished program, and the report of each task."""
     source = PROGRAM.format(body=textwrap.indent(textwrap.dedent(body), "    "), calls=calls)
-    write_files(caller.home, {"observed/main.py": source})
-    earlier = {task.id for task in caller.client.tasks()}
-    done = caller.run(SWARM, "python", "--no-local", *options, "observed/main.py")
+    write_files(caller.directory, {"observed/main.py": source})
+    with caller.record_jobs() as jobs:
+        done = caller.run_swarm("--no-local", *options, "observed/main.py")
     assert done.returncode == 0, done.stderr
-    (job,) = {task.job for task in caller.client.tasks() if task.id not in earlier}
+    (job,) = jobs
     results = sorted(caller.client.results(job), key=lambda result: result.task)
     return done, [read_environment(result) for result in results]
 
@@ -50,7 +37,7 @@ def list_names(report, kind):
     return [name for one, name in (report.observations if report else ()) if one == kind]
 
 
-def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
+def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller, lab):
     body = """
         for attempt in (
             lambda: urllib.request.urlopen("http://data.invalid/"),
@@ -82,7 +69,7 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller):
     assert "it needs the network (data.invalid)" in done.stderr
 
 
-def test_what_needs_no_network_is_not_reported(caller):
+def test_what_needs_no_network_is_not_reported(caller, lab):
     body = """
         socket.getfqdn()
         socket.gethostbyname(socket.gethostname())
@@ -106,8 +93,8 @@ def test_what_needs_no_network_is_not_reported(caller):
     assert list_names(report, Kind.NETWORK) == []
 
 
-def test_a_worker_that_grants_the_network_reports_no_refusal(caller):
-    worker = caller.lab.start_worker("open", "--accept-code-from", "alice", "--grant", "network", "--label", "open")
+def test_a_worker_that_grants_the_network_reports_no_refusal(caller, lab):
+    worker = lab.start_worker("open", "--accept-code-from", "alice", "--grant", "network", "--label", "open")
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         body = f"assert socket.socket().connect_ex({closed.getsockname()})"
@@ -116,8 +103,8 @@ def test_a_worker_that_grants_the_network_reports_no_refusal(caller):
     assert list_names(report, Kind.NETWORK) == []
 
 
-def test_later_reports_repeat_what_the_process_has_lacked(caller):
-    write_files(caller.home, {"rates.txt": ""})
+def test_later_reports_repeat_what_the_process_has_lacked(caller, lab):
+    write_files(caller.directory, {"rates.txt": ""})
     body = """
         if number == 0:
             os.path.exists("rates.txt")
@@ -144,14 +131,14 @@ def test_later_reports_repeat_what_the_process_has_lacked(caller):
     assert "The run is incomplete." in done.stderr
 
 
-def test_the_client_takes_back_a_task_that_no_worker_has_started(caller):
+def test_the_client_takes_back_a_task_that_no_worker_has_started(caller, lab):
     task = NewTask(kind="noop", urls=("http://h.example/",), requires=Requires(labels=("absent",)))
     (submitted,) = caller.client.submit([task]).tasks
     assert caller.client._cancel_waiting_tasks([submitted]) == [submitted]
 
 
-def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(caller):
-    cache = caller.home / ".cache/huggingface"
+def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(caller, lab):
+    cache = caller.directory / ".cache/huggingface"
     write_files(cache, {"hub/blobs/1": "text/model model", "token": "hf_" + "a" * 34})
     (cache / "hub/types").symlink_to("blobs/1")
     source = """if True:
@@ -166,8 +153,8 @@ def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(call
 
         print(*multiprocessing.Pool(1, load).apply(call))
     """
-    done = caller.run(SWARM, "python", "-c", source)
+    done = caller.run_swarm("-c", source)
     assert done.stdout == "text/model True\n", done.stderr
     assert f"HF_HUB_OFFLINE=1 swarm python --read {cache} --env HF_HUB_OFFLINE" in done.stderr
-    done = caller.run(SWARM, "python", "--read", cache, "--env", "HF_HUB_OFFLINE", "-c", source, HF_HUB_OFFLINE="1")
+    done = caller.run_swarm("--read", cache, "--env", "HF_HUB_OFFLINE", "-c", source, HF_HUB_OFFLINE="1")
     assert done.stdout == "text/model False\n", done.stderr

@@ -2,68 +2,23 @@
 
 import os
 import signal
-import subprocess
 import sys
 import textwrap
-import venv
-from pathlib import Path
 
 import psutil
 import pytest
 
+from harness.caller import SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
-from tests.acceptance.test_drop_ins import SWARM, install_packages
 
 METHODS = ["fork", "spawn", "forkserver"]
 
 
-class User:
-    """Someone without a login, whose environment has joblib but not this project."""
-
-    def __init__(self, home, environment):
-        self.home = home
-        self.variables = {"HOME": str(home), "PATH": f"{environment}/bin:/usr/bin:/bin"}
-
-    def start(self, source, *command):
-        write_files(self.home, {"main.py": textwrap.dedent(source)})
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        return subprocess.Popen(
-            [*command, "main.py"], cwd=self.home, env=self.variables, text=True, start_new_session=True, **pipes
-        )
-
-    def run(self, source, *options, command=(SWARM, "python")):
-        with self.start(source, *command, *options) as process:
-            try:
-                output = process.communicate(timeout=TEST_TIMEOUT_S)
-            finally:
-                process.kill()
-        return subprocess.CompletedProcess(command, process.returncode, *output)
-
-    def compare(self, source):
-        expected = self.run(source, command=["python"])
-        done = self.run(source)
-        assert (expected.returncode, bool(expected.stdout)) == (0, True), expected.stderr
-        assert (done.returncode, done.stdout, done.stderr) == (0, expected.stdout, expected.stderr)
-
-
-@pytest.fixture(scope="module")
-def environment(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("environment")
-    venv.create(directory, symlinks=True)
-    install_packages(directory, "cloudpickle", "joblib")
-    return directory
-
-
-@pytest.fixture
-def user(tmp_path, environment):
-    return User(tmp_path, environment)
-
-
 @pytest.mark.parametrize("method", METHODS)
-def test_processes_are_those_of_the_standard_pools(user, method):
-    user.compare(f"""
+def test_processes_are_those_of_the_standard_pools(caller, method):
+    caller.compare_source(f"""
         import concurrent.futures, functools, multiprocessing, os, random
         MODE = "imported"
         def start(lock, counter):
@@ -98,11 +53,11 @@ def test_processes_are_those_of_the_standard_pools(user, method):
                 executor.submit(queue.put, "through a manager").result()
                 print(queue.get())
         """)
-    assert not (user.home / ".local/share").exists()  # no local swarm has started
+    assert not (caller.directory / ".local/share").exists()  # no local swarm has started
 
 
-def test_short_and_large_calls_give_the_same_values(user):
-    user.compare("""
+def test_short_and_large_calls_give_the_same_values(caller):
+    caller.compare_source("""
         import concurrent.futures, joblib, math, multiprocessing, operator
         if __name__ == "__main__":
             with multiprocessing.Pool() as pool:
@@ -117,8 +72,8 @@ def test_short_and_large_calls_give_the_same_values(user):
         """)
 
 
-def test_errors_are_those_of_the_standard_pools(user):
-    user.compare("""
+def test_errors_are_those_of_the_standard_pools(caller):
+    caller.compare_source("""
         import concurrent.futures, joblib, multiprocessing, threading
         def invert(number):
             return 1 / number
@@ -141,8 +96,8 @@ def test_errors_are_those_of_the_standard_pools(user):
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.parametrize("guard", ["if __name__ == '__main__':", "if True:"], ids=["guarded", "unguarded"])
-def test_what_only_the_drop_ins_accept_still_runs(user, method, guard):
-    done = user.run(f"""
+def test_what_only_the_drop_ins_accept_still_runs(caller, method, guard):
+    done = caller.run_source(f"""
         import concurrent.futures, dataclasses, multiprocessing
         def start():
             global STARTED
@@ -165,8 +120,8 @@ def test_what_only_the_drop_ins_accept_still_runs(user, method, guard):
     assert (done.stdout, done.stderr) == ("[103] True True\n106\n", "")
 
 
-def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(user):
-    done = user.run("""
+def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(caller):
+    done = caller.run_source("""
         import joblib, sqlite3, threading
         LOCK = threading.Lock()
         DATABASE = sqlite3.connect(":memory:")
@@ -183,8 +138,8 @@ def test_joblib_still_accepts_locks_and_the_globals_of_an_initializer(user):
     assert (done.stdout, done.stderr) == ("[0, 1, 2]\n[5]\n", "")
 
 
-def test_a_failed_run_of_joblib_leaves_no_calls_for_the_next(user):
-    done = user.run("""
+def test_a_failed_run_of_joblib_leaves_no_calls_for_the_next(caller):
+    done = caller.run_source("""
         import contextlib, joblib
         with joblib.Parallel(2, batch_size=1, pre_dispatch=1) as parallel:
             with contextlib.suppress(ZeroDivisionError):
@@ -194,8 +149,8 @@ def test_a_failed_run_of_joblib_leaves_no_calls_for_the_next(user):
     assert done.stdout == "[1]\n"
 
 
-def test_the_forks_of_joblib_inherit_the_settings_of_libraries(user):
-    user.compare("""
+def test_the_forks_of_joblib_inherit_the_settings_of_libraries(caller):
+    caller.compare_source("""
         import calendar, joblib
         calendar.setfirstweekday(6)
         def read():
@@ -204,8 +159,8 @@ def test_the_forks_of_joblib_inherit_the_settings_of_libraries(user):
     """)
 
 
-def test_a_crash_fails_only_its_own_call_and_an_initializer_fails_all(user):
-    done = user.run("""
+def test_a_crash_fails_only_its_own_call_and_an_initializer_fails_all(caller):
+    done = caller.run_source("""
         import concurrent.futures, multiprocessing, os
         from concurrent.futures.process import BrokenProcessPool
         def f(number):
@@ -224,8 +179,8 @@ def test_a_crash_fails_only_its_own_call_and_an_initializer_fails_all(user):
     ]
 
 
-def test_calls_that_wait_for_each_other_run_together(user):
-    user.compare("""
+def test_calls_that_wait_for_each_other_run_together(caller):
+    caller.compare_source("""
         import multiprocessing
         BARRIER = multiprocessing.Barrier(5)
         def meet(waits):
@@ -235,8 +190,8 @@ def test_calls_that_wait_for_each_other_run_together(user):
         """)
 
 
-def test_waiting_futures_can_be_cancelled(user):
-    user.compare("""
+def test_waiting_futures_can_be_cancelled(caller):
+    caller.compare_source("""
         import concurrent.futures, time
         with concurrent.futures.ProcessPoolExecutor(1) as executor:
             futures = [executor.submit(time.sleep, seconds) for seconds in [2] + [0.1] * 29]
@@ -246,7 +201,7 @@ def test_waiting_futures_can_be_cancelled(user):
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
-def test_a_program_that_is_stopped_leaves_no_process(user, ending):
+def test_a_program_that_is_stopped_leaves_no_process(caller, ending):
     source = """
         import multiprocessing, signal, time
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -256,7 +211,8 @@ def test_a_program_that_is_stopped_leaves_no_process(user, ending):
         with multiprocessing.Pool(2) as pool:
             pool.map(nap, range(10_000))
         """
-    with user.start(source, SWARM, "python") as process:
+    write_files(caller.directory, {"main.py": textwrap.dedent(source)})
+    with caller.start(SWARM, "python", "main.py") as process:
         process.stdout.readline()
         children = psutil.Process(process.pid).children()
         if ending == signal.SIGINT:
@@ -296,41 +252,43 @@ if __name__ == "__main__":
     ],
     ids=["fork", "spawn", "loky"],
 )
-def test_a_run_without_the_option_can_be_resumed(user, mapping):
-    write_files(user.home, {"input5": "broken"})
-    first = user.run(RESUMED.format(mapping))
+def test_a_run_without_the_option_can_be_resumed(caller, mapping):
+    write_files(caller.directory, {"input5": "broken"})
+    first = caller.run_source(RESUMED.format(mapping))
     assert "ValueError" in first.stderr
-    write_files(user.home, {"input5": "repaired"})
-    second = user.run(RESUMED.format(mapping), "--resume")
+    write_files(caller.directory, {"input5": "repaired"})
+    second = caller.run_source(RESUMED.format(mapping), "--resume")
     marks = [line for line in second.stdout.splitlines() if line.startswith("marks")]
     assert marks[0] in first.stdout.splitlines(), second.stderr
     assert len(marks[0].split()) == 5
     assert all(second.stdout.count(f"called {number}") == 1 for number in (0, 1, 2, 3, 5))
-    assert [(user.home / "log").read_text().split().count(number) for number in "01235"] == [1] * 5
+    assert [(caller.directory / "log").read_text().split().count(number) for number in "01235"] == [1] * 5
 
 
-def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_changed(user):
+def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_changed(caller):
     source = """
         import ctypes, multiprocessing, os
         def read(_):
             return os.read(ctypes.CDLL(None).open(b"data/input", os.O_RDONLY), 3)
         print(multiprocessing.Pool(1).map(read, [0]))
         """
-    write_files(user.home, {"data/input": "old", "data/other": "old", "new/input": "new", "new/other": "new"})
-    assert user.run(source, "--resume").stdout == "[b'old']\n"
-    (user.home / "data").rename(user.home / ".old")
-    (user.home / "new").rename(user.home / "data")
-    (user.home / "data/other").unlink()
-    assert "no call is known to depend on them: data/input" in " ".join(user.run(source, "--resume").stderr.split())
+    write_files(caller.directory, {"data/input": "old", "data/other": "old", "new/input": "new", "new/other": "new"})
+    assert caller.run_source(source, "--resume").stdout == "[b'old']\n"
+    (caller.directory / "data").rename(caller.directory / ".old")
+    (caller.directory / "new").rename(caller.directory / "data")
+    (caller.directory / "data/other").unlink()
+    assert "no call is known to depend on them: data/input" in " ".join(
+        caller.run_source(source, "--resume").stderr.split()
+    )
 
 
-def resume_without_advice(user, source):
-    messages = user.run(source, "--resume").stderr
+def resume_without_advice(caller, source):
+    messages = caller.run_source(source, "--resume").stderr
     assert messages.endswith("Reused the results of 1 of 1 call.\n")
     assert "without --resume" not in messages
 
 
-def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_write(user):
+def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_write(caller):
     source = """
         import ctypes, multiprocessing
         def make(_):
@@ -339,45 +297,45 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
             return libc.close(libc.creat(b"empty", 0o644))
         print(multiprocessing.Pool(1).map(make, [0]))
         """
-    write_files(user.home, {"old": "text", "input": "text"})
-    assert user.run(source, "--resume").stdout == "[0]\n"
-    resume_without_advice(user, source)
+    write_files(caller.directory, {"old": "text", "input": "text"})
+    assert caller.run_source(source, "--resume").stdout == "[0]\n"
+    resume_without_advice(caller, source)
     for name in ("empty", "linked", "moved", "pointer"):
-        (user.home / name).unlink()
-    assert "are gone: empty linked moved pointer If" in " ".join(user.run(source, "--resume").stderr.split())
+        (caller.directory / name).unlink()
+    assert "are gone: empty linked moved pointer If" in " ".join(caller.run_source(source, "--resume").stderr.split())
 
 
-def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(user):
+def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(caller):
     source = """
         import multiprocessing, subprocess
         def read(_):
             return subprocess.check_output("python -B -m tool", shell=True)
         print(multiprocessing.Pool(1).map(read, [0]))
         """
-    write_files(user.home, {"tool.py": "print(1)"})
-    user.run(source, "--resume")
-    user.variables["TMUX_PANE"] = "%9"
-    resume_without_advice(user, source)
-    user.variables["LEVEL"] = "2"
-    write_files(user.home, {"tool.py": "print(2)"})
-    messages = " ".join(user.run(source, "--resume").stderr.split())
+    write_files(caller.directory, {"tool.py": "print(1)"})
+    caller.run_source(source, "--resume")
+    caller.variables["TMUX_PANE"] = "%9"
+    resume_without_advice(caller, source)
+    caller.variables["LEVEL"] = "2"
+    write_files(caller.directory, {"tool.py": "print(2)"})
+    messages = " ".join(caller.run_source(source, "--resume").stderr.split())
     assert "depend on them: tool.py If" in messages
     assert "variables have changed: LEVEL If" in messages
 
 
-def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_command(user):
+def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_command(caller):
     source = """
         import multiprocessing, os
         def make(_):
             return os.system("sh start.sh")
         print(multiprocessing.Pool(1).map(make, [0]))
         """
-    write_files(user.home, {"start.sh": "(echo text > result &); until [ -s result ]; do :; done; sleep 0.1"})
-    assert user.run(source, "--resume").stdout == "[0]\n"
-    (user.home / "result").unlink()
-    messages = " ".join(user.run(source, "--resume").stderr.split())
+    write_files(caller.directory, {"start.sh": "(echo text > result &); until [ -s result ]; do :; done; sleep 0.1"})
+    assert caller.run_source(source, "--resume").stdout == "[0]\n"
+    (caller.directory / "result").unlink()
+    messages = " ".join(caller.run_source(source, "--resume").stderr.split())
     # If the system is slow to reap the job, the pool sees it, and repeats the call.
-    assert "are gone: result If" in messages or (user.home / "result").read_text() == "text\n"
+    assert "are gone: result If" in messages or (caller.directory / "result").read_text() == "text\n"
 
 
 @pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
@@ -391,7 +349,7 @@ def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_
     ],
     ids=["created", "mapped", "moved", "deleted"],
 )
-def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(user, effect, ending):
+def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(caller, effect, ending):
     source = f"""
         import ctypes, mmap, multiprocessing, os, pathlib, shutil, sys
         sys.modules["swarm.dropin.resuming.shared_outputs"]._FREE_S = -60  # as in a large directory
@@ -407,12 +365,12 @@ def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_wri
             print(sorted(os.listdir("out")), pathlib.Path("out/table").read_text(), flush=True)
             {ending}
         """
-    first, second = (user.run(source, "--files", "out", "--resume") for _ in range(2))
+    first, second = (caller.run_source(source, "--files", "out", "--resume") for _ in range(2))
     assert first.stdout == second.stdout, second.stderr
     assert first.stdout not in ("", "['other', 'table'] old\n")
 
 
-def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(user):
+def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(caller):
     source = """
         import multiprocessing, os
         os.system("rm -rf out; mkdir out")
@@ -420,11 +378,13 @@ def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(
             pool.apply(abs, [1])
             os.system("echo done > out/report")
         """
-    user.run(source, "--files", "out", "--resume")
-    assert user.run(source, "--files", "out", "--resume").stderr.endswith("Reused the results of 1 of 1 call.\n")
+    caller.run_source(source, "--files", "out", "--resume")
+    assert caller.run_source(source, "--files", "out", "--resume").stderr.endswith(
+        "Reused the results of 1 of 1 call.\n"
+    )
 
 
-def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(user):
+def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(caller):
     source = """
         import multiprocessing, os, pathlib, subprocess
         def copy(name):
@@ -433,34 +393,42 @@ def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(user
         os.makedirs("out", exist_ok=True)
         print(multiprocessing.Pool(1).map(copy, ["a.txt", "b.txt"], 1))
         """
-    write_files(user.home, {"a.txt": "a", "b.txt": "b"})
-    user.run(source, "--files", "out", "--resume")
-    assert user.run(source, "--files", "out", "--resume").stderr.endswith("Reused the results of 2 of 2 calls.\n")
-    (user.home / "out/b.txt").unlink()
-    assert "Reusing 1 of 2 results" in user.run(source, "--files", "out", "--resume").stderr
-    assert (user.home / "out/b.txt").read_text() == "b\n"
+    write_files(caller.directory, {"a.txt": "a", "b.txt": "b"})
+    caller.run_source(source, "--files", "out", "--resume")
+    assert caller.run_source(source, "--files", "out", "--resume").stderr.endswith(
+        "Reused the results of 2 of 2 calls.\n"
+    )
+    (caller.directory / "out/b.txt").unlink()
+    assert "Reusing 1 of 2 results" in caller.run_source(source, "--files", "out", "--resume").stderr
+    assert (caller.directory / "out/b.txt").read_text() == "b\n"
 
 
-def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(user):
+def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(caller):
     source = """
-        import ctypes, multiprocessing, os, time
+        import ctypes, multiprocessing, os, signal
+        STARTED, CREATED = os.pipe(), os.pipe()
         def work():
+            os.read(STARTED[0], 1)
             if not os.path.exists("is_resumed"):
                 ctypes.CDLL(None).creat(b"out/part", 0o644)
-                time.sleep(60)
+            os.write(CREATED[1], b".")
+            signal.pause()
+        def wait():  # looking for the file would make it an input
+            os.write(STARTED[1], b".")
+            os.read(CREATED[0], 1)
         os.makedirs("out", exist_ok=True)
         pool = multiprocessing.Pool(2)
         pool.apply_async(work)
-        pool.apply(time.sleep, [1])
+        pool.apply(wait)
         os.killpg(0, 9) if os.path.exists("out/part") else pool.terminate()
         """
-    assert user.run(source, "--files", "out", "--resume").returncode == -signal.SIGKILL
-    (user.home / "out/part").unlink()
-    (user.home / "is_resumed").touch()
-    assert "Reused the results of 1 of 2 calls" in user.run(source, "--files", "out", "--resume").stderr
+    assert caller.run_source(source, "--files", "out", "--resume").returncode == -signal.SIGKILL
+    (caller.directory / "out/part").unlink()
+    (caller.directory / "is_resumed").touch()
+    assert "Reused the results of 1 of 2 calls" in caller.run_source(source, "--files", "out", "--resume").stderr
 
 
-def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_empty(user):
+def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_empty(caller):
     source = """
         import multiprocessing, os, pathlib, shutil
         os.mkdir("new")
@@ -472,15 +440,15 @@ def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_
         os.rename("new", "out")
         pathlib.Path("done").touch()
         """
-    write_files(user.home, {"data/input": "text"})
-    user.run(source, "--resume")
+    write_files(caller.directory, {"data/input": "text"})
+    caller.run_source(source, "--resume")
     for _ in range(2):
-        (user.home / "data").chmod(0o700)
-        (user.home / "done").unlink()
-        resume_without_advice(user, source)
+        (caller.directory / "data").chmod(0o700)
+        (caller.directory / "done").unlink()
+        resume_without_advice(caller, source)
 
 
-def test_calls_that_share_a_database_can_be_resumed_several_times(user):
+def test_calls_that_share_a_database_can_be_resumed_several_times(caller):
     source = """
         import contextlib, multiprocessing, sqlite3
         def run(statement, *values):
@@ -493,14 +461,14 @@ def test_calls_that_share_a_database_can_be_resumed_several_times(user):
         print(*(key + str(value) for key, value in run("select * from rows")))
         """
     steps = [{"a": 1}, {"a": 1, "b": 1}, {"a": 1, "b": 1, "c": 1}, {"a": 1, "b": 1, "c": 2}, {"a": 1, "b": 1, "c": 1}]
-    runs = [user.run(source.format(values), "--resume") for values in steps]
+    runs = [caller.run_source(source.format(values), "--resume") for values in steps]
     assert runs[3].stdout == "a1 b1 c1 c2\n"
     # The call that has replaced it may have undone its effect.
     assert runs[4].stdout == "a1 b1 c1 c2 c1\n"
     assert "rows.db may get duplicates" in runs[4].stderr
 
 
-def test_resuming_compares_the_globals_that_the_forks_had(user):
+def test_resuming_compares_the_globals_that_the_forks_had(caller):
     source = """
         import multiprocessing
         SETTINGS = {{"factor": {}}}
@@ -510,7 +478,7 @@ def test_resuming_compares_the_globals_that_the_forks_had(user):
         SETTINGS["factor"] = 5
         print(pool.map(scale, [1, 2]))
         """
-    runs = [user.run(source.format(factor), "--resume") for factor in (1, 2, 2)]
+    runs = [caller.run_source(source.format(factor), "--resume") for factor in (1, 2, 2)]
     assert [(done.stdout, "Reused" in done.stderr) for done in runs] == [
         ("[1, 2]\n", False),
         ("[2, 4]\n", False),
@@ -518,8 +486,8 @@ def test_resuming_compares_the_globals_that_the_forks_had(user):
     ]
 
 
-def test_late_lambdas_and_classes_work_among_short_calls(user):
-    done = user.run("""
+def test_late_lambdas_and_classes_work_among_short_calls(caller):
+    done = caller.run_source("""
         import multiprocessing
         def apply(function):
             return function(-1)
@@ -533,16 +501,16 @@ def test_late_lambdas_and_classes_work_among_short_calls(user):
     assert (done.stdout, done.stderr) == ("100000 19999\n20002\n", "")
 
 
-def test_a_thread_may_use_a_pool_after_the_main_thread_has_returned(user):
-    user.compare("""
+def test_a_thread_may_use_a_pool_after_the_main_thread_has_returned(caller):
+    caller.compare_source("""
         import multiprocessing, threading, time
         pool = multiprocessing.Pool(2)
         threading.Thread(target=lambda: print(pool.map(time.sleep, [0.2] * 4))).start()
         """)
 
 
-def test_a_pickling_error_within_a_call_does_not_repeat_it(user):
-    user.compare("""
+def test_a_pickling_error_within_a_call_does_not_repeat_it(caller):
+    caller.compare_source("""
         import joblib, pickle, threading
         def fail():
             print("called", flush=True)
@@ -558,8 +526,8 @@ def test_a_pickling_error_within_a_call_does_not_repeat_it(user):
         """)
 
 
-def test_a_program_may_terminate_the_processes_of_its_pools(user):
-    user.compare("""
+def test_a_program_may_terminate_the_processes_of_its_pools(caller):
+    caller.compare_source("""
         import concurrent.futures, multiprocessing, time
         with concurrent.futures.ProcessPoolExecutor(2) as executor:
             futures = [executor.submit(time.sleep, 600) for _ in range(9)]
@@ -572,8 +540,8 @@ def test_a_program_may_terminate_the_processes_of_its_pools(user):
         """)
 
 
-def test_a_tiny_program_loads_nothing_that_only_workers_need(user):
-    done = user.run("""
+def test_a_tiny_program_loads_nothing_that_only_workers_need(caller):
+    done = caller.run_source("""
         import multiprocessing, sys
         multiprocessing.Pool().map(abs, range(10))
         print([name for name in sys.modules if name.startswith(("swarm.code", "swarm.wire", "swarm.pool.dispatcher"))])
@@ -581,9 +549,9 @@ def test_a_tiny_program_loads_nothing_that_only_workers_need(user):
     assert done.stdout == "[]\n", done.stderr
 
 
-def test_large_arrays_are_mapped_as_by_loky(tmp_path):
-    user = User(tmp_path, Path(sys.executable).parents[1])
-    user.compare("""
+def test_large_arrays_are_mapped_as_by_loky(caller):
+    caller.activate(sys.prefix)
+    caller.compare_source("""
         import joblib, numpy, os
         def describe(array):
             return type(array).__name__, array.flags.writeable, float(array.sum()), os.environ["OMP_NUM_THREADS"]
@@ -594,7 +562,7 @@ def test_large_arrays_are_mapped_as_by_loky(tmp_path):
 @pytest.mark.parametrize(
     "table", ["bytes(5_000_000) + bytes([last])", "[Row(0) for _ in range(5000)] + [Row(last)]"], ids=["bytes", "rows"]
 )
-def test_the_last_item_of_a_large_global_decides_whether_calls_are_reused(user, table):
+def test_the_last_item_of_a_large_global_decides_whether_calls_are_reused(caller, table):
     source = f"""
         import multiprocessing, pathlib
         class Row:
@@ -610,13 +578,13 @@ def test_the_last_item_of_a_large_global_decides_whether_calls_are_reused(user, 
             print(pool.map(add, [10, 20]))
     """
     for last, notice in ((1, "no recorded run"), (1, "2 of 2 calls"), (2, "TABLE is not the same")):
-        (user.home / ".last").write_text(str(last))
-        done = user.run(source, "--resume")
+        (caller.directory / ".last").write_text(str(last))
+        done = caller.run_source(source, "--resume")
         assert done.stdout == f"{[10 + last, 20 + last]}\n"
         assert notice in " ".join(done.stderr.split())
 
 
-def test_calls_that_are_reused_in_another_order_are_not_said_to_run_again(user):
+def test_calls_that_are_reused_in_another_order_are_not_said_to_run_again(caller):
     source = """
         import math, multiprocessing
         def double(number):
@@ -625,8 +593,8 @@ def test_calls_that_are_reused_in_another_order_are_not_said_to_run_again(user):
             with multiprocessing.Pool(2) as pool:
                 print(sorted(pool.apply(function, [1.5]) for function in functions))
     """
-    user.run(source.format("math.floor, math.ceil"), "--resume")
-    done = user.run(source.format("math.ceil, math.floor"), "--resume")
+    caller.run_source(source.format("math.floor, math.ceil"), "--resume")
+    done = caller.run_source(source.format("math.ceil, math.floor"), "--resume")
     assert done.stdout == "[1, 2, 3.0]\n[2]\n"
     assert "4 of 4 calls" in done.stderr
     assert "run again" not in done.stderr

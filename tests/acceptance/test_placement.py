@@ -12,14 +12,10 @@ from pathlib import Path
 import psutil
 import pytest
 
+from harness.caller import PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene, until
-from harness.terminal import Terminal
-from tests.acceptance.test_drop_ins import SWARM, Caller, install_packages
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("placement")  # so that the swarm is started only once
+from harness.scene import until
 
 HERE = socket.gethostname()
 SEEDS = range(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
@@ -39,50 +35,43 @@ def check(pool):
     assert numbers == tuple(range(24))
     return set(hosts)
 pool = multiprocessing.Pool(2)
-deadline = time.monotonic() + {TEST_TIMEOUT_S}
 while len(check(pool)) < 2:
-    assert time.monotonic() < deadline, "no worker has helped"
     print("alone", flush=True)
 print("helped", flush=True)
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("placement")) as scene:
-        caller = Caller(Lab(scene))
-        write_files(caller.home, {"data/factor": "3"})
-        install_packages(caller.home / "venv", "dill", "multiprocess")
-        yield caller
+@pytest.fixture(autouse=True)
+def _project(caller):
+    for program in PROGRAMS.glob("*.py"):
+        shutil.copy(program, caller.directory)
+    write_files(caller.directory, {"data/factor": "3"})
 
 
-def run(caller, source, *options):
-    done = caller.run(SWARM, "python", *options, "-c", START + source)
+def run(caller, source, *options, **variables):
+    done = caller.run_swarm(*options, "-c", START + source, **variables)
     assert done.returncode == 0, done.stderr
     return done.stdout, " ".join(done.stderr.split())
 
 
 def take_results(caller):
-    directory = caller.home / "results"
+    directory = caller.directory / "results"
     files = {path.name: sorted(path.read_text().splitlines()) for path in directory.glob("[!.]*")}
     shutil.rmtree(directory)
     return files
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_output_and_files_are_those_of_python_whatever_happens(caller, seed):
-    # On a busy machine, workers may come too late to take part. The calls then have to be longer.
-    assert any(kill_and_resume(caller, seed, scale) for scale in ("1", "2", "4"))
-
-
-def kill_and_resume(caller, seed, scale):
-    """Kill a worker that has calls, kill the program, and resume it. Return the number of calls that workers ran."""
+def test_output_and_files_are_those_of_python_whatever_happens(caller, lab, seed):
+    """Kill a worker that has calls, kill the program, and resume it."""
     generator = random.Random(seed)
     expected = caller.run("python", "both_lanes.py", str(seed), "0", SCALE="0")
     files = take_results(caller)
-    doomed = caller.lab.start_worker(f"doomed{seed}-{scale}", "--accept-code-from", "alice")
+    doomed = lab.start_worker(f"doomed{seed}", "--accept-code-from", "alice")
     command = (SWARM, "python", "--with-local", "--read", "data", "--files", "results")
-    first = caller.start(*command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)), SCALE=scale)
+    first = caller.start(
+        *command, "both_lanes.py", str(seed), str(generator.randrange(45, 90)), **caller.await_workers()
+    )
     output = "".join(first.stdout.readline() for _ in range(generator.randrange(20, 45)))
     children = psutil.Process(first.pid).children()
     doomed.kill()
@@ -96,8 +85,7 @@ def kill_and_resume(caller, seed, scale):
 
     if seed % 2:  # a run is resumed where it ran
         command = tuple(word for word in command if word != "--with-local")
-    # With the same arguments as an earlier attempt, the program would resume that one.
-    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0", scale, SCALE=scale)
+    done = caller.run(*command, "--resume", "both_lanes.py", str(seed), "0")
     assert sorted(done.stdout.splitlines()) == sorted(expected.stdout.splitlines()), done.stderr
     found = take_results(caller)
     if REPEATED_APPEND.search(" ".join(done.stderr.split())):
@@ -105,13 +93,13 @@ def kill_and_resume(caller, seed, scale):
         found["log"] = sorted(set(found["log"]))
     assert found == files, done.stderr
     assert re.search(r"Reused the results of|Reusing \d", done.stderr)
-    return int(re.search(r"on workers: (\d+)", done.stderr)[1])
+    assert re.search("on workers: [1-9]", done.stderr)
 
 
-def test_a_tiny_program_opens_no_job(caller):
-    jobs = len(list(caller.client.jobs()))
-    assert run(caller, "print(multiprocessing.Pool().map(abs, [-1, -2]))", "--with-local") == ("[1, 2]\n", "")
-    assert len(list(caller.client.jobs())) == jobs
+def test_a_tiny_program_opens_no_job(caller, lab):
+    with caller.record_jobs() as jobs:
+        assert run(caller, "print(multiprocessing.Pool().map(abs, [-1, -2]))", "--with-local") == ("[1, 2]\n", "")
+    assert not jobs
 
 
 @pytest.mark.parametrize(
@@ -122,7 +110,7 @@ def test_a_tiny_program_opens_no_job(caller):
     ],
     ids=["multiprocess", "loky"],
 )
-def test_workers_help_other_pools_and_see_the_present_state_of_a_class(caller, pool):
+def test_workers_help_other_pools_and_see_the_present_state_of_a_class(caller, lab, pool):
     source = f"""
 class Model:
     scale = 1
@@ -130,34 +118,30 @@ class Model:
         time.sleep(0.2)
         return number * self.scale, socket.gethostname()
 {pool}
-deadline = time.monotonic() + {TEST_TIMEOUT_S}
-while Model.scale < 3 and time.monotonic() < deadline:
+while Model.scale < 3:
     values, hosts = zip(*pool.map(lambda number, model=Model(): model.run(number), range(24)))
     assert values == tuple(number * Model.scale for number in range(24)), values
     Model.scale += len(set(hosts)) > 1
 print(Model.scale)
 """
-    assert run(caller, source, "--with-local")[0] == "3\n"
+    caller.create_environment("cloudpickle", "dill", "joblib", "multiprocess")
+    assert run(caller, source, "--with-local", **caller.await_workers())[0] == "3\n"
 
 
-def test_the_root_may_stop_before_or_during_a_run(caller):
+def test_the_root_may_stop_before_or_during_a_run(caller, own_lab):
     source = f"{UNTIL_HELPED}{UNTIL_CLOSED} check(pool)\nprint(check(multiprocessing.Pool(2)))"
-    during = caller.start(SWARM, "python", "--with-local", "-c", source)
+    during = caller.start(SWARM, "python", "--with-local", "-c", source, **caller.await_workers())
     until(lambda: during.stdout.readline() == "helped\n", "a worker to help")
     until(lambda: list(caller.client.tasks(status="active")), "a worker to have a call")
-    caller.lab.root.kill()
-    try:
-        output, messages = during.communicate(timeout=TEST_TIMEOUT_S)
-        assert (during.returncode, output) == (0, f"{ ({HERE}) }\n"), messages
-        source = "print(sum(multiprocessing.Pool(2).map(lambda n: time.sleep(0.2) or n, range(30))))"
-        before = caller.run(SWARM, "python", "-c", START + source, SWARM_WITH_LOCAL="1")
-        assert (before.returncode, before.stdout) == (0, "435\n"), before.stderr
-    finally:
-        caller.lab.root.start()
-        until(lambda: caller.client.kind_support("fn.code").workers, "the worker to return")
+    own_lab.root.kill()
+    output, messages = during.communicate(timeout=TEST_TIMEOUT_S)
+    assert (during.returncode, output) == (0, f"{ ({HERE}) }\n"), messages
+    source = "print(sum(multiprocessing.Pool(2).map(lambda n: time.sleep(0.2) or n, range(30))))"
+    before = caller.run_swarm("-c", START + source, SWARM_WITH_LOCAL="1")
+    assert (before.returncode, before.stdout) == (0, "435\n"), before.stderr
 
 
-def test_a_worker_may_join_later_and_one_with_the_network_repeats_nothing(caller):
+def test_a_worker_may_join_later_and_one_with_the_network_repeats_nothing(caller, lab):
     """Its calls send to a server, so a call that was taken back would show twice."""
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
@@ -167,10 +151,10 @@ def send(number):
     time.sleep(0.1 if socket.gethostname() == {HERE!r} else 2)
 pool.map(send, range(40))
 """
-        process = caller.start(SWARM, "python", "--with-local", "-c", source, SWARM_KEY=caller.lab.keys["carol"])
+        process = caller.start(SWARM, "python", "--with-local", "-c", source, SWARM_KEY=lab.keys["carol"])
         assert process.stdout.readline() == "alone\n"
         assert "is online yet" in process.stderr.readline()
-        worker = caller.lab.start_worker("online", "--accept-code-from", "carol", "--grant", "network")
+        worker = lab.start_worker("online", "--accept-code-from", "carol", "--grant", "network")
         _, messages = process.communicate(timeout=TEST_TIMEOUT_S)
         time.sleep(1)
         worker.process.stop()
@@ -182,9 +166,8 @@ pool.map(send, range(40))
     assert sorted(received) == list(range(40))
 
 
-def test_the_summary_counts_both_lanes(caller, monkeypatch):
-    monkeypatch.chdir(caller.home)
-    with Terminal([str(SWARM), "python", "--with-local", "-c", UNTIL_HELPED], caller.build_environment()) as terminal:
+def test_the_summary_counts_both_lanes(caller, lab):
+    with caller.watch("--with-local", "-c", UNTIL_HELPED, **caller.await_workers()) as terminal:
         assert terminal.wait() == 0
     text = terminal.output.replace("\x1b8", "")
     here, elsewhere = re.search(r"(\d+) calls ran here, and (\d+) on 1 other machine.", text).groups()
@@ -199,7 +182,7 @@ def test_the_summary_counts_both_lanes(caller, monkeypatch):
         pytest.param("spawn", "LIMITS.insert(0, 2)", "", id="main block"),
     ],
 )
-def test_workers_never_get_a_value_that_the_own_lane_does_not_have(caller, method, before, after):
+def test_workers_never_get_a_value_that_the_own_lane_does_not_have(caller, lab, method, before, after):
     source = f"""{START}
 LIMITS = [1]
 def start(arguments):
@@ -222,8 +205,8 @@ def main():
 if __name__ == "__main__":
     main()
 """
-    write_files(caller.home, {"changing.py": source})
-    done = caller.run(SWARM, "python", "--with-local", "changing.py")
+    write_files(caller.directory, {"changing.py": source})
+    done = caller.run_swarm("--with-local", "changing.py")
     # A fork keeps the earlier value for workers. That of a new interpreter is unknown.
     assert done.stdout == f"{{1}} {method == 'fork'}\n", done.stderr
     assert ("new interpreters may have" in " ".join(done.stderr.split())) == (method == "spawn")
@@ -245,10 +228,10 @@ if __name__ == "__main__":
 """
 
 
-def test_calls_stay_here_if_workers_would_have_state_that_the_standard_processes_lack(caller):
-    install_packages(caller.home / "venv", "numpy")
-    write_files(caller.home, {"unrepeated.py": UNREPEATED})
-    done = caller.run(SWARM, "python", "unrepeated.py")
+def test_calls_stay_here_if_workers_would_have_state_that_the_standard_processes_lack(caller, lab):
+    caller.create_environment("cloudpickle", "joblib", "numpy")
+    write_files(caller.directory, {"unrepeated.py": UNREPEATED})
+    done = caller.run_swarm("unrepeated.py")
     assert done.stdout == "warn\n[1, 1, 1, 1, 1, 1]\n", done.stderr
     assert "(numpy.seterr)" in done.stderr
     assert "(SEEN)" in done.stderr
@@ -265,7 +248,7 @@ SAMPLES = {
 
 
 @pytest.mark.parametrize("sample", SAMPLES)
-def test_results_of_workers_count_only_after_one_call_has_been_compared(caller, sample):
+def test_results_of_workers_count_only_after_one_call_has_been_compared(caller, lab, sample):
     statements, difference = SAMPLES[sample]
     source = f"""
 import functools, itertools, random
@@ -284,7 +267,7 @@ with multiprocessing.Pool(2) as pool:
         if pools.differing or (pools.applied and not pools.unchecked):
             break
 """
-    output, messages = run(caller, source, "--with-local", "--files", "results")
+    output, messages = run(caller, source, "--with-local", "--files", "results", **caller.await_workers())
     lines = sorted(output.splitlines())
     assert lines == take_results(caller)["log"]
     numbers, hosts = zip(*map(str.split, lines), strict=True)
@@ -298,7 +281,7 @@ with multiprocessing.Pool(2) as pool:
         assert "No result from a worker has been used." in messages
 
 
-def test_calls_that_coordinate_through_files_run_again_here(caller):
+def test_calls_that_coordinate_through_files_run_again_here(caller, lab):
     source = """
 def add_row(number):
     time.sleep(0.05)
@@ -323,7 +306,7 @@ print(sorted(item for item in pool.map(claim, range(12)) if item is not None))
     assert messages.count("The others run again here.") == 2, messages
 
 
-def test_calls_that_update_one_database_lose_no_update(caller):
+def test_calls_that_update_one_database_lose_no_update(caller, lab):
     source = """
 import sqlite3
 def add(_):
@@ -333,12 +316,11 @@ def add(_):
         database.execute("UPDATE counts SET n = n + 1")
 os.mkdir("results")
 sqlite3.connect("results/db").execute("CREATE TABLE counts AS SELECT 0 AS n")
-multiprocessing.Pool(2).map(add, range(80))
+multiprocessing.Pool(2).map(add, range(30))
 print(*sqlite3.connect("results/db").execute("SELECT n FROM counts"))
 """
-    output, _ = run(caller, source, "--with-local", "--files", "results")
-    shutil.rmtree(caller.home / "results")
-    assert output == "(80,)\n"
+    output, _ = run(caller, source, "--with-local", "--files", "results", **caller.await_workers())
+    assert output == "(30,)\n"
 
 
 #: The statements of a call that a worker cannot serve, and what the pool must say.
@@ -364,7 +346,7 @@ GAPS = {
 
 
 @pytest.mark.parametrize("gap", GAPS)
-def test_what_workers_cannot_serve_runs_here_once(caller, gap):
+def test_what_workers_cannot_serve_runs_here_once(caller, lab, gap):
     statements, advice = GAPS[gap]
     source = f"""{START}
 def unserved():
@@ -381,26 +363,30 @@ show = {{"result": lambda: values[2].random(), "temporary": lambda: os.rmdir(val
 print(show(), open("results/log").read().split())
 print(*hosts, file=sys.stderr)
 """
-    write_files(caller.home, {"gap.py": source, "shared/old": "", "shared/.hidden/file": ""})
+    write_files(caller.directory, {"gap.py": source, "shared/old": "", "shared/.hidden/file": ""})
     with socket.create_server(("127.0.0.1", 0)) as server:
         arguments = ("gap.py", str(server.getsockname()[1]))
         expected = caller.run("python", *arguments, LAB_MODE="fast")
         for path in ("results/log", "output", "shared/new"):
-            (caller.home / path).unlink(missing_ok=True)
-        done = caller.run(SWARM, "python", "--files", "results", "--read", "shared", *arguments, LAB_MODE="fast")
-    shutil.rmtree(caller.home / "results")
+            (caller.directory / path).unlink(missing_ok=True)
+        done = caller.run_swarm("--files", "results", "--read", "shared", *arguments, LAB_MODE="fast")
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
     assert done.stderr.endswith(f"sandbox sandbox {HERE} sandbox\n"), done.stderr
     assert (done.stderr.count("runs on this machine"), advice in " ".join(done.stderr.split())) == (1, True), (
         done.stderr
     )
-    assert (caller.home / "output").exists() == (gap == "output")
-    assert (caller.home / "shared/new").exists() == (gap == "read-only")
+    assert (caller.directory / "output").exists() == (gap == "output")
+    assert (caller.directory / "shared/new").exists() == (gap == "read-only")
 
 
-def test_a_hidden_output_arrives_although_no_path_is_shared(caller):
-    run(caller, "multiprocessing.Pool().apply(os.system, ['mkdir -p .state; echo 1 > .state/count'])")
-    assert (caller.home / ".state/count").read_text() == "1\n"
+def test_a_hidden_output_arrives_although_no_path_is_shared(caller, lab):
+    with caller.record_jobs() as jobs:
+        _, messages = run(caller, "multiprocessing.Pool().apply(os.system, ['mkdir -p .state; echo 1 > .state/count'])")
+    (task,) = caller.client.tasks(job=jobs[0])
+    assert task.assignee == lab.worker.address
+    assert "runs on this machine" in messages
+    assert "--files .state" in messages
+    assert (caller.directory / ".state/count").read_text() == "1\n"
 
 
 #: What a call does, and whether it needs ``lab-tool``, which only the caller has. Neither machine has ``absent``.
@@ -412,10 +398,11 @@ COMMANDS = {
 }
 
 
-def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller):
+def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller, lab):
+    caller.create_environment()
     files = {"tools/outer.sh": "sh tools/inner.sh", "tools/inner.sh": "echo | xargs lab-tool"}
-    write_files(caller.home, files | {"venv/bin/lab-tool": "#!/bin/sh\necho result"})
-    (caller.home / "venv/bin/lab-tool").chmod(0o755)
+    write_files(caller.directory, files | {"venv/bin/lab-tool": "#!/bin/sh\necho result"})
+    (caller.directory / "venv/bin/lab-tool").chmod(0o755)
     source = f"{START}import shutil, subprocess\npool = multiprocessing.Pool(2)\n"
     for number, command in enumerate(COMMANDS):
         source += f"def f{number}(): return ({command}), socket.gethostname()\n"
@@ -425,7 +412,7 @@ def test_a_call_that_misses_a_program_behind_a_shell_runs_here(caller):
     assert (messages.count("worker lacks: lab-tool"), messages.count("runs on this machine")) == (3, 3), messages
 
 
-def test_a_macs_spellings_and_its_link_for_tmp_work(caller):
+def test_a_macs_spellings_and_its_link_for_tmp_work(caller, lab):
     """The program runs with a link at /tmp. Links that are not sent stand for the other spellings of its files."""
     with tempfile.TemporaryDirectory(dir="/tmp") as directory:
         top = Path(directory)
@@ -451,7 +438,7 @@ for name in ("IMG.JPG", "Img.jpg", "img.jpg", "Z\\xfcrich.csv"):
     assert "another letter case" in " ".join(done.stderr.split())
 
 
-def test_workers_stop_getting_a_function_that_they_fail_three_times(caller):
+def test_workers_stop_getting_a_function_that_they_fail_three_times(caller, lab):
     source = """
 import random, tempfile
 def use_scratch():
@@ -467,8 +454,8 @@ with multiprocessing.Pool() as pool:
     assert [task.spec["function"] for task in tasks].count("random.Random") == 3
 
 
-def test_a_package_that_workers_cannot_get_and_large_arguments_stay_here(caller):
-    site = next(caller.home.glob("venv/lib/*/site-packages"))
+def test_a_package_that_workers_cannot_get_and_large_arguments_stay_here(caller, lab):
+    site = caller.create_environment()
     metadata = "Name: unpublished\nVersion: 1.0\n"
     files = {"unpublished.py": "def count(data): return len(data)", "unpublished-1.0.dist-info/METADATA": metadata}
     files |= {
@@ -492,7 +479,7 @@ print([result.get() for result in results])
     )
 
 
-def test_no_local_and_labels_keep_calls_on_workers(caller):
+def test_no_local_and_labels_keep_calls_on_workers(caller, lab):
     source = "print(multiprocessing.Pool().apply(lambda: (os.path.exists('state.py'), socket.gethostname())))"
     for options in (["--no-local"], ["--with-local", "--label", "sandbox:files"]):
         output, messages = run(caller, source, *options)

@@ -28,6 +28,7 @@ from swarm.crawler.outputs.car.writer import write_archive
 from swarm.errors import ApiError
 from swarm.protocol.identity import ETH_FILE
 from tests.acceptance import pool_tasks as tasks
+from tests.acceptance.calls import failure, result
 
 EXAMPLE = PROJECT / "docs" / "examples" / "words.py"
 
@@ -56,16 +57,6 @@ def pool(client):
     pool = swarm.Pool(client=client)
     yield pool
     pool.shutdown(cancel_futures=True)
-
-
-def result(future):
-    return future.result(TEST_TIMEOUT_S)
-
-
-def failure(future):
-    with pytest.raises(swarm.TaskError) as raised:
-        result(future)
-    return raised.value
 
 
 def start_hanging(pool, directory):

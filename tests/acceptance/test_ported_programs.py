@@ -1,54 +1,36 @@
 """Programs that were written for ``ProcessPoolExecutor`` give the same output with ``swarm.Pool``."""
 
-import os
 import signal
-import subprocess
 import sys
 import textwrap
 import zipapp
 
 import pytest
 
-from harness.patience import TEST_TIMEOUT_S
 from swarm.functions.launchers import EXIT_TIMEOUT_S
 
 STANDARD = "from concurrent.futures import ProcessPoolExecutor as Pool\n"
 SWARM = "from swarm import Pool\n"
 
 
-@pytest.fixture
-def run(tmp_path):
-    """Run Python in a directory with a local swarm of its own, and return its output."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
-    environment |= {"XDG_DATA_HOME": str(tmp_path / "data"), "XDG_CONFIG_HOME": str(tmp_path / "config")}
-
-    def run(*arguments, code=0):
-        done = subprocess.run(
-            [sys.executable, *arguments],
-            cwd=tmp_path,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=TEST_TIMEOUT_S,
-            check=False,
-        )
-        assert done.returncode == code, done.stderr
-        return done.stdout, done.stderr
-
-    return run
+def run(caller, *arguments, code=0):
+    """Run this project's Python with a local swarm in ``data``, and return its output and messages."""
+    done = caller.run(sys.executable, *arguments, XDG_DATA_HOME=f"{caller.directory}/data")
+    assert done.returncode == code, done.stderr
+    return done.stdout, done.stderr
 
 
-def compare(run, directory, source, *arguments, flags=()):
+def compare(caller, source, *arguments, flags=()):
     outputs = []
     for header in (STANDARD, SWARM):
-        (directory / "main.py").write_text(header + textwrap.dedent(source))
-        outputs.append(run(*flags, "main.py", *arguments))
+        (caller.directory / "main.py").write_text(header + textwrap.dedent(source))
+        outputs.append(run(caller, *flags, "main.py", *arguments))
     assert outputs[1] == outputs[0]
     return outputs[1][0]
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", pytest.param("forkserver", marks=pytest.mark.long)])
-def test_children_start_as_multiprocessing_starts_them(run, tmp_path, method):
+def test_children_start_as_multiprocessing_starts_them(caller, method):
     source = """
         import argparse, collections, dataclasses, math, multiprocessing, multiprocessing.util, os, sys, warnings
 
@@ -91,12 +73,12 @@ def test_children_start_as_multiprocessing_starts_them(run, tmp_path, method):
                 results += pool.map(Ruler("m").measure, [5])
             print(results, count.value)
     """
-    output = compare(run, tmp_path, source, method, "--scale", "10", flags=["-O", "-X", "utf8"])
+    output = compare(caller, source, method, "--scale", "10", flags=["-O", "-X", "utf8"])
     assert "Point(x=30, y=40)" in output
     assert output.index("scaling") < output.index("child exits") < output.index("Point(x=30")
 
 
-def test_exceptions_and_cancellation_behave_alike(run, tmp_path):
+def test_exceptions_and_cancellation_behave_alike(caller):
     source = """
         import json, logging, os, pickle, subprocess, time
         from concurrent.futures.process import BrokenProcessPool
@@ -151,10 +133,10 @@ def test_exceptions_and_cancellation_behave_alike(run, tmp_path):
             with Pool(1) as pool:
                 print(isinstance(pool.submit(os._exit, 3).exception(), BrokenProcessPool))
     """
-    assert "BadOrder bad order 7 [(7,), 'order 7']" in compare(run, tmp_path, source)
+    assert "BadOrder bad order 7 [(7,), 'order 7']" in compare(caller, source)
 
 
-def test_one_process_runs_calls_in_order_and_exits_cleanly(run, tmp_path):
+def test_one_process_runs_calls_in_order_and_exits_cleanly(caller):
     source = """
         def step(number, padding):
             print(number)
@@ -175,10 +157,10 @@ def test_one_process_runs_calls_in_order_and_exits_cleanly(run, tmp_path):
                     pool.submit(write, line).result()
             print(open("log").read())
     """
-    assert compare(run, tmp_path, source).endswith("998\n999\nabc\n")
+    assert compare(caller, source).endswith("998\n999\nabc\n")
 
 
-def test_processes_have_their_own_numbers_and_finish_their_threads(run, tmp_path):
+def test_processes_have_their_own_numbers_and_finish_their_threads(caller):
     source = f"""
         import multiprocessing, sys, threading
 
@@ -202,11 +184,11 @@ def test_processes_have_their_own_numbers_and_finish_their_threads(run, tmp_path
                 pool.submit(print_later, {EXIT_TIMEOUT_S + 1} if "swarm" in sys.modules else 0)
             print("closed")
     """
-    assert compare(run, tmp_path, source).endswith("((6,), 'ForkProcess-6')]\nthread finished\nclosed\n")
+    assert compare(caller, source).endswith("((6,), 'ForkProcess-6')]\nthread finished\nclosed\n")
 
 
-def test_interrupt_ends_the_wait_for_a_thread(run, tmp_path):
-    (tmp_path / "main.py").write_text(
+def test_interrupt_ends_the_wait_for_a_thread(caller):
+    (caller.directory / "main.py").write_text(
         textwrap.dedent("""
         import os, signal, threading, swarm
 
@@ -222,11 +204,11 @@ def test_interrupt_ends_the_wait_for_a_thread(run, tmp_path):
             pool.submit(work, os.getpid())
         """)
     )
-    run("main.py", code=-signal.SIGINT)
+    run(caller, "main.py", code=-signal.SIGINT)
 
 
-def test_interrupted_call_runs_its_finally_block(run, tmp_path):
-    (tmp_path / "main.py").write_text(
+def test_interrupted_call_runs_its_finally_block(caller):
+    (caller.directory / "main.py").write_text(
         textwrap.dedent("""
         import os, signal, time, swarm
 
@@ -241,7 +223,7 @@ def test_interrupted_call_runs_its_finally_block(run, tmp_path):
             pool.submit(work, os.getpid()).result()
         """)
     )
-    assert run("main.py", code=-signal.SIGINT)[0] == "cleaned up\n"
+    assert run(caller, "main.py", code=-signal.SIGINT)[0] == "cleaned up\n"
 
 
 TASK_PROGRAM = """
@@ -266,15 +248,15 @@ if __name__ == "__main__":
 
 @pytest.mark.long
 @pytest.mark.parametrize("form", ["no suffix", "dependency", "directory", "zipapp", "module", "profiler", "spawned"])
-def test_task_function_runs_however_its_program_starts(run, tmp_path, form):
-    folder = tmp_path / "run 12:31" / "app"
+def test_task_function_runs_however_its_program_starts(caller, form):
+    folder = caller.directory / "run 12:31" / "app"
     folder.mkdir(parents=True)
     for name in ("wordcount", "noise.py", "__main__.py"):
         (folder / name).write_text(TASK_PROGRAM)
-    (tmp_path / "words.py").write_text(TASK_PROGRAM)
-    zipapp.create_archive(folder, tmp_path / "app.pyz")
+    (caller.directory / "words.py").write_text(TASK_PROGRAM)
+    zipapp.create_archive(folder, caller.directory / "app.pyz")
     spawn = "import multiprocessing as m; p = m.get_context('spawn').Process(target=main); p.start(); p.join()"
-    (tmp_path / "spawned.py").write_text(TASK_PROGRAM.replace("    main()", "    " + spawn))
+    (caller.directory / "spawned.py").write_text(TASK_PROGRAM.replace("    main()", "    " + spawn))
     command = {
         "no suffix": [folder / "wordcount"],
         "dependency": [folder / "noise.py"],
@@ -284,12 +266,14 @@ def test_task_function_runs_however_its_program_starts(run, tmp_path, form):
         "profiler": ["-m", "cProfile", "-o", "profile", "words.py"],
         "spawned": ["spawned.py"],
     }[form]
-    assert run("-O" if form == "module" else "-B", *command, "--scale", "10") == ("same\n", "")
+    assert run(caller, "-O" if form == "module" else "-B", *command, "--scale", "10") == ("same\n", "")
 
 
-def test_task_function_gets_a_new_interpreter_and_the_whole_traceback(run, tmp_path):
-    (tmp_path / "settings.py").write_text("READY = False\ndef setup(value):\n    global READY\n    READY = value\n")
-    (tmp_path / "tasks.py").write_text(
+def test_task_function_gets_a_new_interpreter_and_the_whole_traceback(caller):
+    (caller.directory / "settings.py").write_text(
+        "READY = False\ndef setup(value):\n    global READY\n    READY = value\n"
+    )
+    (caller.directory / "tasks.py").write_text(
         textwrap.dedent("""
         import os, sys, swarm, settings
         assert settings.READY
@@ -303,7 +287,7 @@ def test_task_function_gets_a_new_interpreter_and_the_whole_traceback(run, tmp_p
                 raise RuntimeError("could not load the run") from error
         """)
     )
-    (tmp_path / "main.py").write_text(
+    (caller.directory / "main.py").write_text(
         textwrap.dedent("""
         import swarm, settings
         settings.setup("caller")
@@ -313,16 +297,16 @@ def test_task_function_gets_a_new_interpreter_and_the_whole_traceback(run, tmp_p
             pool.submit(tasks.load).result()
         """)
     )
-    output, errors = run("-O", "main.py", "--scale", code=1)
+    output, errors = run(caller, "-O", "main.py", "--scale", code=1)
     assert output == "runs once\nchild ['--scale'] False None\n"
-    assert f"FileNotFoundError: [Errno 2] No such file or directory: '{tmp_path}/input.csv'" in errors
+    assert f"FileNotFoundError: [Errno 2] No such file or directory: '{caller.directory}/input.csv'" in errors
     assert "direct cause" in errors
     assert "TaskError: tasks.load() raised RuntimeError: could not load the run" in errors
     assert 'raise RuntimeError("could not load the run") from error' in errors
 
 
-def test_pools_share_a_worker_and_reconnect_after_a_fork(run, tmp_path):
-    (tmp_path / "main.py").write_text(
+def test_pools_share_a_worker_and_reconnect_after_a_fork(caller):
+    (caller.directory / "main.py").write_text(
         textwrap.dedent("""
         import asyncio, os, pathlib, sys, swarm
 
@@ -352,7 +336,7 @@ def test_pools_share_a_worker_and_reconnect_after_a_fork(run, tmp_path):
             print(file.save("copy.txt").read_text())
         """)
     )
-    output, errors = run("main.py")
+    output, errors = run(caller, "main.py")
     assert output.splitlines() == ["(False, 1)", "['worker-1.log'] True", "[2]", "0 3", "text"]
     assert errors.startswith("abs ")
     assert " 1/1 " in errors

@@ -6,13 +6,9 @@ import socket
 
 import pytest
 
+from harness.caller import SWARM
 from harness.package_index import IndexServer, list_files, write_files
-from harness.scene import Scene, until
-from harness.terminal import Terminal
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("preparations")  # so that the root is started only once
+from harness.scene import until
 
 PROGRAM = """
 import multiprocessing, {name}
@@ -23,39 +19,29 @@ with multiprocessing.Pool() as pool:
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("preparations")) as scene:
-        lab = Lab(scene)
-        lab.worker.process.stop()
-        yield Caller(lab)
-
-
 @pytest.fixture
-def start_worker(caller):
-    workers = []
-    yield lambda name, *options, **variables: workers.append(
-        caller.lab.start_worker(name, "--accept-code", "--name", name, *options, **variables)
+def start_worker(lab):
+    """Replace the swarm's worker with those that the test starts."""
+    lab.worker.process.stop()
+    return lambda name, *options, **variables: lab.start_worker(
+        name, "--accept-code", "--name", name, *options, **variables
     )
-    for worker in workers:
-        worker.process.stop()
 
 
-def write_program(caller, name):
+def write_program(caller, lab, name):
     """Publish a package, install it for the caller, and return a program that needs it."""
-    caller.lab.index.add(name, "1.0")
-    write_files(next(caller.home.glob("venv/lib/*/site-packages")), list_files(name, "1.0"))
-    write_files(caller.home, {f"use_{name}.py": PROGRAM.format(name=name)})
+    lab.index.add(name, "1.0")
+    write_files(caller.create_environment(), list_files(name, "1.0"))
+    write_files(caller.directory, {f"use_{name}.py": PROGRAM.format(name=name)})
     return f"use_{name}.py"
 
 
-def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, start_worker, monkeypatch):
-    monkeypatch.chdir(caller.home)
-    command = [str(SWARM), "python", write_program(caller, "slowfit")]
-    with IndexServer(caller.lab.index) as server:
+def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, lab, start_worker):
+    program = write_program(caller, lab, "slowfit")
+    with IndexServer(lab.index) as server:
         for name in ("h1", "h2"):
             start_worker(name, **server.environment)
-        with Terminal(command, caller.build_environment()) as terminal:
+        with caller.watch(program) as terminal:
             row = r"0 of 60 calls · installing 1 package on 2 machines \([\d.]+ \w+\) · fit\(\)"
             until(lambda: re.search(row, terminal.output), "the row")
             job = next(job.id for job in caller.client.jobs() if job.is_open)
@@ -65,7 +51,7 @@ def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, start_wo
             assert caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))")[1]
             assert not caller.client.job(job).counts.get("active")
 
-            page = caller.lab.root.api.read_page(f"/jobs/{job}")
+            page = lab.root.api.read_page(f"/jobs/{job}")
             assert "h2 is installing 1 package" in page
             assert "Stopped" not in page
             assert "<progress" not in page
@@ -75,10 +61,10 @@ def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, start_wo
     assert "Waiting for workers" not in terminal.output
 
 
-def test_without_a_terminal_one_line_says_so_and_waiting_calls_can_be_taken_back(caller, start_worker):
-    with IndexServer(caller.lab.index) as server:
+def test_without_a_terminal_one_line_says_so_and_waiting_calls_can_be_taken_back(caller, lab, start_worker):
+    with IndexServer(lab.index) as server:
         start_worker("h3", **server.environment)
-        process = caller.start(SWARM, "python", write_program(caller, "slowplot"))
+        process = caller.start(SWARM, "python", write_program(caller, lab, "slowplot"))
         line = next(line for line in process.stderr if "Waiting" in line)
         assert re.fullmatch(r"Waiting for workers: installing 1 package on 1 machine \([\d.]+ \w+\)\.\n", line)
         job = next(job.id for job in caller.client.jobs() if job.is_open)
@@ -89,21 +75,21 @@ def test_without_a_terminal_one_line_says_so_and_waiting_calls_can_be_taken_back
         process.kill()
 
 
-def test_an_unreachable_index_is_named_before_the_installation_fails(caller, start_worker):
+def test_an_unreachable_index_is_named_before_the_installation_fails(caller, lab, start_worker):
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"
         start_worker("h4", UV_DEFAULT_INDEX=f"http://{address}", UV_HTTP_RETRIES="20")
-        process = caller.start(SWARM, "python", write_program(caller, "blocked"))
+        process = caller.start(SWARM, "python", write_program(caller, lab, "blocked"))
         line = next(line for line in process.stderr if "cannot connect" in line)
         assert line.startswith(f"h4 is installing 1 package, but cannot connect to {address}")
         process.kill()
 
 
-def test_a_slow_download_of_files_is_named(caller, start_worker):
+def test_a_slow_download_of_files_is_named(caller, lab, start_worker):
     start_worker("h5", "--bandwidth", "100kB")
-    (caller.home / "data").mkdir()
-    (caller.home / "data/table").write_bytes(os.urandom(10_000_000))
+    (caller.directory / "data").mkdir()
+    (caller.directory / "data/table").write_bytes(os.urandom(10_000_000))
     source = "import multiprocessing as m, os; m.Pool().map(os.path.getsize, ['data/table'])"
     process = caller.start(SWARM, "python", "--read", "data", "-c", source)
     assert "downloading files on 1 machine" in next(line for line in process.stderr if "Waiting" in line)

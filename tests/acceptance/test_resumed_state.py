@@ -7,7 +7,6 @@ import sys
 import pytest
 
 from harness.package_index import write_files
-from tests.acceptance.test_own_lane import User
 
 LIBRARIES = {
     "site-packages/physics.py": """
@@ -104,15 +103,14 @@ EDITS = {
 IDLE_EDITS = ("import noisy; noisy.COLOR = 1", "physics.plot(); physics.figures.clear(); physics.G = 9.81")
 
 
-@pytest.fixture
-def user(tmp_path):
-    write_files(tmp_path, LIBRARIES)
-    user = User(tmp_path, sys.prefix)
-    user.variables["PATH"] += f":{tmp_path}/conda/bin"
-    return user
+@pytest.fixture(autouse=True)
+def _libraries(caller):
+    write_files(caller.directory, LIBRARIES)
+    caller.activate(sys.prefix)
+    caller.variables["PATH"] += f":{caller.directory}/conda/bin"
 
 
-def test_only_an_edit_that_calls_can_see_repeats_them(user):
+def test_only_an_edit_that_calls_can_see_repeats_them(caller):
     values = {name: choices[0] for name, choices in EDITS.items()} | {"idle": ""}
     earlier = None
     for edit in [None, *random.Random(80).sample([*EDITS, *IDLE_EDITS], len(EDITS) + len(IDLE_EDITS))]:
@@ -120,11 +118,11 @@ def test_only_an_edit_that_calls_can_see_repeats_them(user):
             values[edit] = EDITS[edit][1]
         elif edit:
             values["idle"] += f"{edit}\n"
-            write_files(user.home, {f"conda/conda-meta/zlib{len(edit)}-1.3-h0_0.json": ""})
-        for record in user.home.glob("conda/conda-meta/ffmpeg*"):
+            write_files(caller.directory, {f"conda/conda-meta/zlib{len(edit)}-1.3-h0_0.json": ""})
+        for record in caller.directory.glob("conda/conda-meta/ffmpeg*"):
             record.unlink()
-        write_files(user.home, {f"conda/conda-meta/{values['conda']}": ""})
-        done = user.run(PROGRAM.format_map(values), "--resume")
+        write_files(caller.directory, {f"conda/conda-meta/{values['conda']}": ""})
+        done = caller.run_source(PROGRAM.format_map(values), "--resume")
         assert done.returncode == 0, done.stderr
         results, marks = zip(*json.loads(done.stdout), strict=True)
         assert results == ([values[name] for name in EDITS],) * 2, (edit, done.stderr)
@@ -158,9 +156,9 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_calls_that_set_an_option_for_themselves_are_reused(user):
-    assert user.run(STAGES.format(2), "--resume").returncode == 0
-    messages = user.run(STAGES.format(3), "--resume").stderr
+def test_calls_that_set_an_option_for_themselves_are_reused(caller):
+    assert caller.run_source(STAGES.format(2), "--resume").returncode == 0
+    messages = caller.run_source(STAGES.format(3), "--resume").stderr
     assert "Reused the results of 8 of 9 calls" in messages
     assert "may" not in messages
 
@@ -176,9 +174,9 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_a_chunk_whose_calls_change_a_shared_argument_is_reused_as_a_whole(user):
-    assert user.run(CHUNKS.format([1, 2, 3, 4, 5, 6]), "--resume").stdout == "[1, 3, 6, 4, 9, 15]\n"
-    done = user.run(CHUNKS.format([1, 2, 3, 4, 0, 6]), "--resume")
+def test_a_chunk_whose_calls_change_a_shared_argument_is_reused_as_a_whole(caller):
+    assert caller.run_source(CHUNKS.format([1, 2, 3, 4, 5, 6]), "--resume").stdout == "[1, 3, 6, 4, 9, 15]\n"
+    done = caller.run_source(CHUNKS.format([1, 2, 3, 4, 0, 6]), "--resume")
     assert done.stdout == "[1, 3, 6, 4, 4, 10]\n"
     assert "Reused the results of 3 of 6 calls" in done.stderr
     assert "may" not in done.stderr
@@ -195,9 +193,9 @@ with multiprocessing.get_context("fork").Pool(1) as pool:
 """
 
 
-def test_calls_that_build_on_each_other_in_one_process_run_again(user):
-    assert user.run(SERIAL.format(3), "--resume").stdout == "[0, 1, 3]\n"
-    done = user.run(SERIAL.format(5), "--resume")
+def test_calls_that_build_on_each_other_in_one_process_run_again(caller):
+    assert caller.run_source(SERIAL.format(3), "--resume").stdout == "[0, 1, 3]\n"
+    done = caller.run_source(SERIAL.format(5), "--resume")
     assert done.stdout == "[0, 1, 3, 6, 10]\n"
     assert "may" not in done.stderr
 
@@ -237,9 +235,9 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_new_calls_are_warned_of_the_state_that_reused_calls_have_not_left(user):
-    assert user.run(SEEDS.format(count=2), "--resume").returncode == 0
-    done = user.run(SEEDS.format(count=4), "--resume")
+def test_new_calls_are_warned_of_the_state_that_reused_calls_have_not_left(caller):
+    assert caller.run_source(SEEDS.format(count=2), "--resume").returncode == 0
+    done = caller.run_source(SEEDS.format(count=4), "--resume")
     *harmless, own, shared, last = done.stderr.split("ran draw")
     assert "may" not in "".join(harmless)
     assert "the same numbers from RNG" in own, done.stderr
@@ -262,11 +260,11 @@ for thread in threading.enumerate():
 """
 
 
-def test_settings_of_a_large_project_are_recorded_later(user):
-    write_files(user.home, {"style.py": "import physics\ndef apply(g): physics.G = g\n" + "#" * 200_000})
-    first = user.run(LARGE.format(1))
-    assert user.run(LARGE.format(1), "--resume").stdout == first.stdout
-    assert user.run(LARGE.format(2), "--resume").stdout.startswith("2 ")
+def test_settings_of_a_large_project_are_recorded_later(caller):
+    write_files(caller.directory, {"style.py": "import physics\ndef apply(g): physics.G = g\n" + "#" * 200_000})
+    first = caller.run_source(LARGE.format(1))
+    assert caller.run_source(LARGE.format(1), "--resume").stdout == first.stdout
+    assert caller.run_source(LARGE.format(2), "--resume").stdout.startswith("2 ")
 
 
 PARSER = """
@@ -292,10 +290,10 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_a_change_is_named_relative_to_the_latest_run(user):
-    user.run(SCALED.format(6, 1))
-    user.run(SCALED.format(9, 2), "--resume")
-    assert "FACTOR is not the same" in " ".join(user.run(SCALED.format(9, 1), "--resume").stderr.split())
+def test_a_change_is_named_relative_to_the_latest_run(caller):
+    caller.run_source(SCALED.format(6, 1))
+    caller.run_source(SCALED.format(9, 2), "--resume")
+    assert "FACTOR is not the same" in " ".join(caller.run_source(SCALED.format(9, 1), "--resume").stderr.split())
 
 
 DECODER = """
@@ -308,18 +306,20 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_a_method_without_a_pickle_prevents_reuse(user):
-    assert user.run(DECODER.format("json.JSONDecoder(parse_float=str).decode")).stdout == "['1.10']\n"
-    assert user.run(DECODER.format("json.JSONDecoder(parse_float=float).decode"), "--resume").stdout == "[1.1]\n"
+def test_a_method_without_a_pickle_prevents_reuse(caller):
+    assert caller.run_source(DECODER.format("json.JSONDecoder(parse_float=str).decode")).stdout == "['1.10']\n"
+    assert (
+        caller.run_source(DECODER.format("json.JSONDecoder(parse_float=float).decode"), "--resume").stdout == "[1.1]\n"
+    )
 
 
-def test_a_setting_without_a_pickle_prevents_reuse_unless_the_initializer_sets_it(user):
-    assert user.run(PARSER.format(True, "configure()")).stdout.startswith("1 ")
-    edited = user.run(PARSER.format(False, "configure()"), "--resume")
+def test_a_setting_without_a_pickle_prevents_reuse_unless_the_initializer_sets_it(caller):
+    assert caller.run_source(PARSER.format(True, "configure()")).stdout.startswith("1 ")
+    edited = caller.run_source(PARSER.format(False, "configure()"), "--resume")
     assert edited.stdout.startswith("2 ")
     assert "whether the setting lxml.etree.set_default_parser() has changed" in " ".join(edited.stderr.split())
-    first = user.run(PARSER.format(True, "configure"))
-    assert user.run(PARSER.format(True, "configure"), "--resume").stdout == first.stdout
+    first = caller.run_source(PARSER.format(True, "configure"))
+    assert caller.run_source(PARSER.format(True, "configure"), "--resume").stdout == first.stdout
 
 
 FRAGILE = """
@@ -353,8 +353,8 @@ if __name__ == "__main__":
 """
 
 
-def test_digesting_globals_cannot_affect_the_program_and_a_failure_prevents_reuse(user):
-    first, second = (user.run(FRAGILE % last, "--resume") for last in ("", '("fork", hang)'))
+def test_digesting_globals_cannot_affect_the_program_and_a_failure_prevents_reuse(caller):
+    first, second = (caller.run_source(FRAGILE % last, "--resume") for last in ("", '("fork", hang)'))
     assert (first.returncode, second.returncode) == (0, 0), first.stderr + second.stderr
     before, after = first.stdout.splitlines(), second.stdout.splitlines()
     assert [line.split()[0] for line in after] == ["{}", "{}", "True", "7", "True"]

@@ -13,13 +13,9 @@ import sys
 
 import pytest
 
+from harness.caller import PROGRAMS, SWARM, read_files
 from harness.package_index import write_files
-from harness.scene import PROJECT, Scene, until
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_files import read_files
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("resuming")  # so that the swarm is started only once
+from harness.scene import PROJECT, until
 
 EDITED = """{report}
 import dataclasses, json, multiprocessing, os, pathlib
@@ -51,46 +47,50 @@ print(json.dumps(results))
 PARTS = ("function", "global", "module", "argument", "initializer", "variable", "input", "generated")
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("resuming")) as scene:
-        caller = Caller(Lab(scene))
-        shutil.copytree(caller.home / "resuming", caller.home, dirs_exist_ok=True)
-        yield caller
+@pytest.fixture(autouse=True)
+def _project(caller):
+    shutil.copytree(PROGRAMS / "resuming", caller.directory, dirs_exist_ok=True)
 
 
 @pytest.mark.parametrize("mode", ["keep", "clean"])
-def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(caller, mode):
-    shutil.rmtree(caller.home / "results", ignore_errors=True)
+def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(caller, lab, mode):
     output = caller.run("python", "two_stages.py", mode).stdout
-    files = read_files(caller)
-    shutil.rmtree(caller.home / "results")
+    files = read_files(caller.directory, "data", "results")
+    shutil.rmtree(caller.directory / "results")
     marks = set()
     options = ["--files", "results"]
     for point in ("a0", "a7", "middle", "b4", "end", ""):
-        done = caller.run(SWARM, "python", *options, "two_stages.py", mode, DIE=point)
+        done = caller.run_swarm(*options, "two_stages.py", mode, DIE=point)
         assert done.returncode == (-signal.SIGKILL if point else 0), done.stderr
         new_marks = set(re.findall("mark .*", done.stderr))
         assert new_marks >= marks, (point, done.stderr)
         assert "duplicates" not in done.stderr
         marks = new_marks
         options.append("--resume")
-    assert (done.stdout, read_files(caller)) == (output, files)
+    found = read_files(caller.directory, "data", "results")
+    found = {name: data for name, data in found.items() if "/.swarm-" not in name}  # a kill may leave these
+    assert (done.stdout, found) == (output, files)
     assert "Reused the results of 24 of 24 calls." in done.stderr
 
 
-@pytest.mark.parametrize("options", [("--files", "data", "--env", "LEVEL"), ("--local",)], ids=["sent", "local"])
-def test_only_an_edit_of_the_report_keeps_the_results(caller, options):
+def test_only_an_edit_of_the_report_keeps_the_results(caller, lab):
+    check_edits(caller, "--files", "data", "--env", "LEVEL")
+
+
+def test_only_an_edit_of_the_report_keeps_the_results_of_the_own_lane(caller):
+    check_edits(caller, "--local")
+
+
+def check_edits(caller, *options):
     rng = random.Random(70)
     values = dict.fromkeys(PARTS, 1) | {"report": ""}
-    script = "local.py" if "--local" in options else "sent.py"  # a script is resumed where it last ran
     earlier = None
     for part in ["input", *rng.sample([*PARTS, "report", "report"], len(PARTS) + 2)]:
         values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
-        files = {script: EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
-        write_files(caller.home, files | ({"data/input": str(values[part])} if part == "input" else {}))
+        files = {"main.py": EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
+        write_files(caller.directory, files | ({"data/input": str(values[part])} if part == "input" else {}))
         variables = {"LEVEL": str(values["variable"]), "PYTHONDONTWRITEBYTECODE": "1"}
-        done = caller.run(SWARM, "python", "--resume", *options, script, **variables)
+        done = caller.run_swarm("--resume", *options, "main.py", **variables)
         assert done.stdout.count("called 6\n") == 3, done.stderr
         results, marks = zip(*json.loads(done.stdout.splitlines()[-1]), strict=True)
         assert results == ([values[name] for name in PARTS],) * 3, part
@@ -99,9 +99,9 @@ def test_only_an_edit_of_the_report_keeps_the_results(caller, options):
         earlier = marks
 
 
-def test_calls_that_ran_on_workers_run_again_with_local(caller):
+def test_calls_that_ran_on_workers_run_again_with_local(caller, lab):
     source = "import multiprocessing, os; print(multiprocessing.Pool().apply(os.urandom, [16]))"
-    runs = [caller.run(SWARM, "python", "--resume", *options, "-c", source) for options in ([], *[["--local"]] * 2)]
+    runs = [caller.run_swarm("--resume", *options, "-c", source) for options in ([], *[["--local"]] * 2)]
     assert runs[0].stdout != runs[1].stdout == runs[2].stdout != "", runs
 
 
@@ -114,23 +114,23 @@ def write_input(path, value):
 
 
 def create_inputs(caller, name):
-    directory = caller.home / name
+    directory = caller.directory / name
     for part in (*(f"items/{number}" for number in range(4)), "cached", "imported", "initial", "optional", "all/0"):
         write_input(directory / "data" / part, 1)
     for script in ("readers.py", "reading.py"):
-        shutil.copy(caller.home / script, directory)
+        shutil.copy(caller.directory / script, directory)
     return directory
 
 
 def run_readers(caller, directory, *arguments):
     """Resume the program. Return its values, the marks of its calls, and its messages."""
     command = (SWARM, "python", "--read", "data", "--files", "results", "--resume", *arguments)
-    done = caller.run("env", "-C", directory, *command, PYTHONDONTWRITEBYTECODE="1")
+    done = caller.run(*command, cwd=directory, PYTHONDONTWRITEBYTECODE="1")
     assert done.returncode == 0, done.stderr
     return *json.loads(done.stdout), " ".join(done.stderr.split())
 
 
-def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
+def test_only_the_calls_that_have_read_a_changed_file_run_again(caller, lab):
     directory = create_inputs(caller, "exact")
     items = directory / "data/items"
     arguments = ("--no-local", "readers.py", "items")  # one process with a mutable global would stay here
@@ -162,7 +162,7 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller):
 
 
 @pytest.mark.parametrize(("lanes", "steps", "seed"), [("workers", 4, 80), ("both", 3, 81)])
-def test_no_change_to_the_files_leaves_a_stale_result(caller, lanes, steps, seed):
+def test_no_change_to_the_files_leaves_a_stale_result(caller, lab, lanes, steps, seed):
     rng = random.Random(seed)
     directory = create_inputs(caller, f"changes-{lanes}-{seed}")
     if lanes == "both":
@@ -178,35 +178,35 @@ def test_no_change_to_the_files_leaves_a_stale_result(caller, lanes, steps, seed
                 path.unlink()
             elif not path.is_dir():
                 write_input(path, rng.randint(0, 2))
-        reference = shutil.copytree(directory, caller.home / f"{directory.name}-{step}")
-        expected, _ = json.loads(caller.run("env", "-C", reference, "python", "-B", "readers.py").stdout)
+        reference = shutil.copytree(directory, caller.directory / f"{directory.name}-{step}")
+        expected, _ = json.loads(caller.run("python", "-B", "readers.py", cwd=reference).stdout)
         values, _, messages = run_readers(caller, directory, "readers.py")
         assert values == expected, (step, changes, messages)
 
 
-def test_without_the_option_an_unfinished_run_is_only_mentioned(caller):
+def test_without_the_option_an_unfinished_run_is_only_mentioned(caller, lab):
     source = "import multiprocessing, os; print(multiprocessing.Pool().apply(os.urandom, [8])); 1 / 0"
-    first, second = (caller.run(SWARM, "python", "-c", source) for _ in range(2))
+    first, second = (caller.run_swarm("-c", source) for _ in range(2))
     assert first.stdout != second.stdout
     assert ("--resume" in first.stderr, "--resume" in second.stderr) == (False, True)
 
 
-def test_a_call_runs_again_once_this_machine_has_what_it_has_missed(caller):
+def test_a_call_runs_again_once_this_machine_has_what_it_has_missed(caller, lab):
     source = """
 import multiprocessing, os
 def read():
     return os.environ.get("GAIN"), os.path.exists("gain.ini")
 print(*multiprocessing.Pool().apply(read))
 """
-    write_files(caller.home, {"misses.py": source})
-    assert caller.run(SWARM, "python", "misses.py").stdout == "None False\n"
-    assert "must come before the script's name" in caller.run(SWARM, "python", "misses.py", "--resume").stderr
-    write_files(caller.home, {"gain.ini": ""})
-    assert caller.run(SWARM, "python", "--resume", "misses.py", GAIN="4").stdout == "4 True\n"
+    write_files(caller.directory, {"misses.py": source})
+    assert caller.run_swarm("misses.py").stdout == "None False\n"
+    assert "must come before the script's name" in caller.run_swarm("misses.py", "--resume").stderr
+    write_files(caller.directory, {"gain.ini": ""})
+    assert caller.run_swarm("--resume", "misses.py", GAIN="4").stdout == "4 True\n"
 
 
-def test_running_calls_are_adopted_and_waiting_ones_are_cancelled(caller):
-    gate = caller.lab.granted / "gate"
+def test_running_calls_are_adopted_and_waiting_ones_are_cancelled(caller, lab):
+    gate = lab.granted / "gate"
     source = f"""
 import os, swarm, time
 def wait(number):
@@ -233,16 +233,16 @@ print(list(swarm.ProcessPoolExecutor(resume=True, with_local=False).map(wait, ra
     assert f"Reused the results of {count('completed', job=job)} of 8 calls." in messages
 
 
-def test_results_are_reused_only_while_their_worker_is_trusted(caller):
+def test_results_are_reused_only_while_their_worker_is_trusted(caller, own_lab):
     source = "import multiprocessing, os; print(multiprocessing.Pool().map(os.urandom, [8] * 3))"
-    lab = caller.lab
+    lab = own_lab
 
     def start_trusted(name):
         link = re.search(r"http[^\s']+", lab.operate("invite", "--trusted", "--url", lab.root.url))[0]
         return lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", name=name, link=link)
 
     def run():
-        done = caller.run(SWARM, "python", "--resume", "--trust-results", "-c", source)
+        done = caller.run_swarm("--resume", "--trust-results", "-c", source)
         assert done.returncode == 0, done.stderr
         return done
 
@@ -275,12 +275,12 @@ def combine(bound, kind):
     return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
 print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "bound"), "a").result())
 """
-    write_files(caller.home, dict.fromkeys(("cached", "mapped", "in command", "bound"), "0") | {"listed/file": ""})
+    write_files(caller.directory, dict.fromkeys(("cached", "mapped", "in command", "bound"), "0") | {"listed/file": ""})
     edits = {"first": "0000", "other": "0000", "cached": "1000", "mapped": "1100", "in command": "1110"}
     edits |= {"bound": "1111", "listed/file": "11111", "new": "True"}
     for name, expected in edits.items():
-        write_files(caller.home, {name: "1"})
-        done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
+        write_files(caller.directory, {name: "1"})
+        done = caller.run(sys.executable, "-c", source)
         assert (done.stdout, "Reused" in done.stderr) == (f"{expected}\n", name == "other"), done.stderr
 
 
@@ -292,15 +292,15 @@ def read(name):
 print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
 pathlib.Path("report").write_text("done")
 """
-    command = ("env", "-C", "unseen", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
-    write_files(caller.home / "unseen", {"1.txt": "a", "settings.ini": "0"})
-    caller.run(*command)
-    write_files(caller.home / "unseen", {"2.txt": "b", "settings.ini": "1", ".git/index": "", "other.py": ""})
+    command = (sys.executable, "-c", source)
+    write_files(caller.directory / "unseen", {"1.txt": "a", "settings.ini": "0"})
+    caller.run(*command, cwd="unseen")
+    write_files(caller.directory / "unseen", {"2.txt": "b", "settings.ini": "1", ".git/index": "", "other.py": ""})
     for _ in range(2):
-        assert "depend on them:\n  settings.ini\nIf that" in caller.run(*command).stderr
+        assert "depend on them:\n  settings.ini\nIf that" in caller.run(*command, cwd="unseen").stderr
 
 
-def test_an_input_that_the_program_has_overwritten_has_changed(caller):
+def test_an_input_that_the_program_has_overwritten_has_changed(caller, lab):
     source = """
 import multiprocessing, pathlib
 def read(name):
@@ -313,11 +313,11 @@ pathlib.Path("report").write_text("new")
 print(pool.apply(read, ["report"]), pool.apply(read, ["n"]))
 pathlib.Path("{}").write_text("100")
 """
-    write_files(caller.home / "whole", {"n": "1", "report": "old"})
+    write_files(caller.directory / "whole", {"n": "1", "report": "old"})
 
     def run(script, written):
-        write_files(caller.home / "whole", {"main.py": source.format(written)})
-        return caller.run("env", "-C", "whole", SWARM, "python", "--files", ".", "--resume", script)
+        write_files(caller.directory / "whole", {"main.py": source.format(written)})
+        return caller.run(SWARM, "python", "--files", ".", "--resume", script, cwd="whole")
 
     run("main.py", "other")
     done = run("./main.py", "n")
@@ -338,10 +338,10 @@ pool = swarm.ProcessPoolExecutor(1, resume=True)
 for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh"):
     pool.submit(run, command).result()
 """
-    write_files(caller.home, {"edited.sh": "echo 'echo new' > $0; exit"})
+    write_files(caller.directory, {"edited.sh": "echo 'echo new' > $0; exit"})
     for _ in range(2):
-        done = caller.run("env", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
-    assert (done.stdout, (caller.home / "commands.log").read_text()) == ("new\n", "a\nb\n"), done.stderr
+        done = caller.run(sys.executable, "-c", source)
+    assert (done.stdout, (caller.directory / "commands.log").read_text()) == ("new\n", "a\nb\n"), done.stderr
 
 
 def test_a_repeated_append_is_named_after_a_new_call_has_appended(caller):
@@ -355,9 +355,9 @@ for name in filter(os.path.exists, ["new.txt", "old.txt"]):
     pool.submit(append, name).result()
 """
     for files in ({"old.txt": "a"}, {"new.txt": "b", "old.txt": "c"}):
-        write_files(caller.home / "appends", files)
-        done = caller.run("env", "-C", "appends", "-u", "SWARM_URL", "-u", "SWARM_KEY", sys.executable, "-c", source)
-    assert (caller.home / "appends/appended.log").read_text() == "abc"
+        write_files(caller.directory / "appends", files)
+        done = caller.run(sys.executable, "-c", source, cwd="appends")
+    assert (caller.directory / "appends/appended.log").read_text() == "abc"
     assert "appended.log may get duplicates" in done.stderr
 
 
@@ -397,12 +397,12 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     "way", ["imported", "missing", "listed", "database", "appended", "updated", "undelivered", "report"]
 )
-def test_every_way_to_read_a_file_makes_it_an_input(caller, way):
+def test_every_way_to_read_a_file_makes_it_an_input(caller, lab, way):
     inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
     inputs["settings.py"] = "def read(text=open('data/imported').read()):\n    return text\n"
-    write_files(caller.home / way, {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
-    command = ("env", "-C", way, SWARM, "python", "--files", "data", "--resume", "main.py", way)
-    first, second = caller.run(*command), caller.run(*command)
+    write_files(caller.directory / way, {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
+    command = (SWARM, "python", "--files", "data", "--resume", "main.py", way)
+    first, second = (caller.run(*command, cwd=way) for _ in range(2))
     assert first.stdout == "0\n", first.stderr
     expected = ("0\n", True) if way == "report" else ("1\n", False)
     assert (second.stdout, "Reused" in second.stderr) == expected, second.stderr

@@ -2,13 +2,10 @@
 
 import pytest
 
+from harness.caller import SWARM
+from harness.code_swarm import is_stored
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("secrets")  # so that the swarm is started only once
 
 STAYING = {"DB_PW": "stays7hunter", "OPENAI": "sk-stays8Zr2LmX0vT5nB7kD3wY", "API_TOKEN": "stays-token-value"}
 DOTENV = STAYING | {"REGION": "eu-west-1", "SERVICE": "named9Zr2LmX0vT5nB7k", "SIGNING": "object8Zr2LmX0vT5nB7k"}
@@ -19,21 +16,18 @@ if os.path.exists(DOTENV := os.path.join(os.path.dirname(__file__), ".env")):
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("secrets")) as scene:
-        caller = Caller(Lab(scene))
-        write_files(caller.home, {"app/.env": "".join(f"{name}={value}\n" for name, value in DOTENV.items())})
-        yield caller
+@pytest.fixture(autouse=True)
+def _project(caller):
+    write_files(caller.directory, {"app/.env": "".join(f"{name}={value}\n" for name, value in DOTENV.items())})
 
 
 def compare(caller, source, *options):
-    write_files(caller.home, {"app/main.py": START + source})
+    write_files(caller.directory, {"app/main.py": START + source})
     messages, functions = caller.compare("app/main.py", options=options)
     return " ".join(messages.split()), functions
 
 
-def test_planted_values_stay_or_are_named(caller):
+def test_planted_values_stay_or_are_named(caller, lab):
     source = """
 import sqlite3, types, helper
 SMTP_PASSWORD = "script-planted"
@@ -47,8 +41,8 @@ def work(number):
 print(multiprocessing.Pool().map(work, range(2)))
 """
     files = {"helper.py": "import os\nSERVICE = len(os.environ['SERVICE'])\nAPI_KEY = 'module-planted'"}
-    files |= {"data/rclone.conf": "", "data/profile.json": caller.lab.keys["alice"], "data/.gitignore": ""}
-    write_files(caller.home / "app", files)
+    files |= {"data/rclone.conf": "", "data/profile.json": lab.keys["alice"], "data/.gitignore": ""}
+    write_files(caller.directory / "app", files)
     messages, functions = compare(caller, source, "--read", "app/data")
     assert functions == {"main.work"}
     for notice in (
@@ -64,13 +58,12 @@ print(multiprocessing.Pool().map(work, range(2)))
     ):
         assert notice in messages
     assert "planted" not in messages
-    stored = b"".join(file.read_bytes() for file in caller.lab.worker.data.rglob("*") if file.is_file())
-    assert b"module-planted" in stored
-    assert caller.lab.keys["alice"].encode() not in stored
+    assert is_stored("module-planted", lab.worker.data)
+    assert not is_stored(lab.keys["alice"], lab.worker.data)
 
 
 @pytest.mark.parametrize("pool", ["fork", "joblib"])
-def test_a_call_that_looks_for_a_withheld_variable_runs_here(caller, pool):
+def test_a_call_that_looks_for_a_withheld_variable_runs_here(caller, lab, pool):
     source = """
 import string, joblib
 PADDING = "x" * 100_000
@@ -94,7 +87,7 @@ print(sorted(open("app/results/log")), run(pow, [(2, 3)]))
     assert "builtins.pow" in functions
 
 
-def test_a_failing_initializer_and_an_unread_future_also_run_here(caller):
+def test_a_failing_initializer_and_an_unread_future_also_run_here(caller, lab):
     source = """
 def connect(name):
     global LENGTH
@@ -106,23 +99,23 @@ concurrent.futures.ProcessPoolExecutor(initializer=connect, initargs=["API_TOKEN
     assert "needs the variable API_TOKEN" in compare(caller, source)[0]
 
 
-def test_with_a_label_such_a_call_fails_with_the_remedy(caller):
+def test_with_a_label_such_a_call_fails_with_the_remedy(caller, lab):
     source = "print(multiprocessing.Pool().map(os.getenv, ['DB_PW']))"
-    write_files(caller.home, {"app/main.py": START + source})
+    write_files(caller.directory, {"app/main.py": START + source})
     options = ["--label", "sandbox:files"]
-    done = caller.run(SWARM, "python", *options, "app/main.py")
+    done = caller.run_swarm(*options, "app/main.py")
     assert (done.returncode, done.stdout) == (1, "")
     assert "use swarm python --env DB_PW" in done.stderr
     assert compare(caller, source, *options, "--env", "DB_PW")[1] == {"os.getenv"}
 
 
-def test_a_module_that_only_reads_a_token_on_import_still_runs_on_workers(caller):
-    write_files(caller.home, {"app/config.py": "import os\nTOKEN = os.getenv('API_TOKEN')\ndef f(): return 1"})
+def test_a_module_that_only_reads_a_token_on_import_still_runs_on_workers(caller, lab):
+    write_files(caller.directory, {"app/config.py": "import os\nTOKEN = os.getenv('API_TOKEN')\ndef f(): return 1"})
     source = "import config\nprint(multiprocessing.Pool().apply(config.f))"
     assert compare(caller, source, "--label", "sandbox:files")[1] == {"config.f"}
 
 
-def test_a_refused_argument_fails_only_its_own_call(caller):
+def test_a_refused_argument_fails_only_its_own_call(caller, lab):
     source = """
 pool = multiprocessing.Pool()
 try:
@@ -134,7 +127,7 @@ print(pool.apply(len, ["x"]))
     assert "has the value of the secret variable API_TOKEN" in compare(caller, source)[0]
 
 
-def test_shutting_down_does_not_wait_for_a_submission_that_has_no_worker(caller):
+def test_shutting_down_does_not_wait_for_a_submission_that_has_no_worker(caller, lab):
     source = """
 import concurrent.futures, os, sys, threading
 pool = concurrent.futures.ProcessPoolExecutor()
@@ -149,7 +142,7 @@ os._exit(7)
     assert process.returncode == 7
 
 
-def test_a_later_call_may_name_a_variable(caller):
+def test_a_later_call_may_name_a_variable(caller, lab):
     source = """
 def first(): return 1
 def second(): return os.popen("echo $DB_PW").read()
@@ -161,7 +154,7 @@ print(pool.apply(first), pool.apply(second))
     assert "Sending these environment variables: DB_PW" in messages
 
 
-def test_calls_leave_the_sandbox_once_the_program_changes_its_path(caller):
+def test_calls_leave_the_sandbox_once_the_program_changes_its_path(caller, lab):
     source = """
 def portable(): return os.popen("echo $MPLBACKEND").read()
 def sort(): return os.popen("sort /dev/null").read()
@@ -176,7 +169,7 @@ for function, name, value in ((portable, "MPLBACKEND", "svg"), (sort, "PATH", "t
     assert "workers set themselves (PATH)" in messages
 
 
-def test_a_lookup_in_a_shell_or_a_copy_also_runs_here(caller):
+def test_a_lookup_in_a_shell_or_a_copy_also_runs_here(caller, lab):
     source = """
 COMMAND = "echo $DB_PW"
 def in_shell(): return os.popen(COMMAND).read()
@@ -191,12 +184,12 @@ for function, args in ((elsewhere, []), (in_shell, []), (in_copy, ["OPENAI"])):
     assert "elsewhere() runs" not in messages
 
 
-def test_each_file_gets_one_decision(caller):
+def test_each_file_gets_one_decision(caller, lab):
     files = {"pkg/__init__.py": "def f(): return 1", "pkg/local_settings.py": "", ".gitignore": "local_*"}
     files |= {"secrets.py": "", ".env": "DB_PW=hunter22\nREGION=eu-west-1"}
     source = "import multiprocessing, pkg, secrets\nwith multiprocessing.Pool() as pool: print(pool.apply(pkg.f))"
-    write_files(caller.home / "one", files | {"main.py": source})
-    listing = caller.run(SWARM, "python", "--dry-run", "--files", "one", "one/main.py").stdout
+    write_files(caller.directory / "one", files | {"main.py": source})
+    listing = caller.run_swarm("--dry-run", "--files", "one", "one/main.py").stdout
     for text in (listing, caller.compare("one/main.py", options=["--files", "one"])[0]):
         sent, _, withheld = text.partition("These files are not sent:")
         assert "  one/pkg/local_settings.py: Git ignores it" in sent
@@ -205,9 +198,7 @@ def test_each_file_gets_one_decision(caller):
     assert "if the program loads one/.env:\n  DB_PW stays here\n  REGION is sent\n" in listing
 
 
-@pytest.mark.parametrize("options", [[], ["--local"]])
-def test_a_closed_pool_lets_go_of_the_globals(caller, options):
-    source = """
+CLOSED = """
 import concurrent.futures, csv, joblib, multiprocessing
 def square(number): return number * number
 def map_and_close():
@@ -233,4 +224,11 @@ out.write(str(pool.apply(square, [3])))
 out = open("out.txt")
 print(out.read())
 """
-    caller.compare("-c", source, options=options)
+
+
+def test_a_closed_pool_lets_go_of_the_globals(caller, lab):
+    caller.compare("-c", CLOSED)
+
+
+def test_a_closed_pool_lets_go_of_the_globals_on_the_own_lane(caller):
+    caller.compare("-c", CLOSED, options=["--local"])

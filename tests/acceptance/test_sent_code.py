@@ -7,11 +7,9 @@ import json
 import logging
 import os
 import random
-import re
 import socket
 import subprocess
 import sys
-import tarfile
 import textwrap
 from pathlib import Path
 
@@ -19,11 +17,10 @@ import msgspec
 import pytest
 
 import swarm
-from harness.package_index import Index, list_files, write_files
-from harness.patience import TEST_TIMEOUT_S
+from harness.code_swarm import SECRET, is_stored
+from harness.package_index import list_files, write_files
 from harness.preloaded import run as run_command
-from harness.scene import PROJECT, Scene, until
-from swarm.client import Client
+from harness.scene import PROJECT, until
 from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.locations import Location
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
@@ -31,13 +28,9 @@ from swarm.dropin.encoding.loggers import describe_logging
 from swarm.dropin.receiving.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError
 from swarm.protocol.identity import ETH_FILE
-from swarm.wire import NewTask, Requires
-from tests.acceptance.test_pool import failure, result
-from tests.swarm.dropin.test_output import Terminal
+from swarm.wire import NewTask
+from tests.acceptance.calls import build_archive, failure, lock_package, result, run_bundle
 
-pytestmark = pytest.mark.xdist_group("sent_code")  # so that the swarm is started only once
-
-SECRET = "correct horse battery"
 ANALYSIS = """
 import argparse
 from pathlib import Path
@@ -65,70 +58,11 @@ if __name__ == "__main__":
 """
 
 
-class Lab:
-    """A root, and a worker that accepts code from alice and bob."""
-
-    def __init__(self, scene):
-        self.scene = scene
-        self.root = scene.root("--p2p", "off")
-        self.index = Index(scene.directory / "index")
-        self.home = scene.directory / "home"
-        self.granted = scene.directory / "granted"
-        write_files(scene.directory, {"home/diary.txt": SECRET, "granted/model.txt": "weights"})
-        self.keys = {name: self.add_key(name) for name in ("alice", "bob", "carol")}
-        options = ("--accept-code-from", "alice", "--accept-code-from", "bob", "--grant", str(self.granted))
-        self.worker = self.start_worker("attic", *options, "--max-memory", "400MB", "--max-disk", "100MB")
-
-    def operate(self, *arguments):
-        result = run_command("swarm-root", *arguments, "--data", str(self.root.data))
-        assert result.returncode == 0, result.stderr
-        return result.stdout.strip()
-
-    def add_key(self, name):
-        return self.operate("keys", "add", "requester", name, "--allow-code")
-
-    def start_worker(self, name, *options, **variables):
-        environment = {**self.index.environment, "HOME": str(self.home), "OWNERS_VARIABLE": SECRET}
-        environment |= {"UV_PYTHON_DOWNLOADS": "never", "PATH": "/usr/bin:/bin", **variables}
-        return self.scene.worker(self.root, "--p2p", "off", "--processes", "2", *options, name=name, env=environment)
-
-    def connect(self, name="alice"):
-        return self.scene.closing.enter_context(Client(self.root.url, self.keys[name]))
-
-    def run_program(self, script, *arguments, **variables):
-        environment = {"SWARM_URL": self.root.url, "SWARM_KEY": self.keys["alice"], **self.index.environment}
-        environment |= {"PYTHONPATH": f"{PROJECT}:{script.parent}/site", "HOME": str(script.parent / "home")}
-        environment |= {"PIP_CONFIG_FILE": os.devnull, **variables}
-        command = [sys.executable, str(script), *arguments]
-        done = subprocess.run(
-            command,
-            cwd=script.parent,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=TEST_TIMEOUT_S,
-            check=False,
-        )
-        done.stderr = omit_waits(done.stderr)
-        return done
-
-
-def omit_waits(messages):
-    """Remove the notices of slow installations, which appear only on a busy machine."""
-    return re.sub(r"(?m)^Waiting for workers: .*\n", "", messages)
-
-
-@pytest.fixture(scope="module")
-def lab(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("sent_code")) as scene:
-        yield Lab(scene)
-
-
 @pytest.fixture(scope="module")
 def functions():
     """The functions as a top-level module, so that the whole test suite is not sent with them."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.syspath_prepend(Path(__file__).parent)
+        patch.syspath_prepend(PROJECT / "harness")
         yield importlib.import_module("sent_functions")
     del sys.modules["sent_functions"]
 
@@ -335,36 +269,6 @@ def test_shared_memory_counts_once_beside_scratch_space(pool, functions):
     assert result(pool.submit(functions.share_memory, 100_000_000, 180_000_000)) == 100_000_000
 
 
-def build_archive(members):
-    stream = io.BytesIO()
-    for name, content in members.items():
-        info = tarfile.TarInfo(name)
-        if content is None:
-            info.type = tarfile.DIRTYPE
-        elif isinstance(content, Path):
-            info.type, info.linkname = tarfile.SYMTYPE, str(content)
-        else:
-            info.size = len(content)
-        data = content if isinstance(content, bytes) else b""
-        stream.write(info.tobuf(tarfile.GNU_FORMAT) + data + bytes(-len(data) % tarfile.BLOCKSIZE))
-    return stream.getvalue() + bytes(2 * tarfile.BLOCKSIZE)
-
-
-def run_bundle(client, members=None, lock=None, source="def f(): return 1", labels=(), **fields):
-    """Run ``job.f()`` from a bundle that no pool has checked."""
-    files = {"code": None, "code/job.py": source.encode(), **(members or {})}
-    archive = build_archive({**files, "lock.json": json.dumps(lock or {}).encode()})
-    with swarm.Pool(client=client) as pool:
-        pool.put(__file__)  # creates the job
-        code = SentCode(bundle=client.upload_input(pool.job, archive), location=Location("job", "f"), **fields)
-        spec = msgspec.to_builtins(Call(function="job.f", number=0, arguments="[[],{}]", code=code))
-        new = NewTask(kind=CODE_KIND, spec=spec, max_attempts=1, requires=Requires(labels=labels))
-        (task,) = client.submit([new], job=pool.job).tasks
-        future = pool.get_future(task)
-        future.exception(TEST_TIMEOUT_S)
-        return future
-
-
 @pytest.mark.parametrize(
     ("members", "package", "cause"),
     [
@@ -382,11 +286,7 @@ def run_bundle(client, members=None, lock=None, source="def f(): return 1", labe
 def test_an_unsafe_bundle_is_refused(lab, members, package, cause):
     lock = package and {"packages": [{"name": "a", "version": "1.0", "hashes": ["0" * 64], **package}]}
     assert cause in str(failure(run_bundle(lab.connect(), members, lock)))
-    assert not list(lab.scene.directory.rglob("escaped"))
-
-
-def lock_package(name, digest):
-    return {"packages": [{"name": name, "version": "1.0", "hashes": [digest]}]}
+    assert not any("escaped" in names for _, _, names in os.walk(lab.scene.directory))
 
 
 def test_a_package_runs_nothing_outside_the_sandbox(lab):
@@ -436,11 +336,8 @@ def test_planted_secrets_stay_out_of_a_bundle_and_put_names_them(lab, tmp_path):
     assert done.stdout == f"app/__init__.py conf/public.txt job.py None\n{'public' * 8}\n", done.stderr
     assert all(f"  {name}: " in done.stderr for name in secrets | ignored)
     # The root encrypts its copy. The worker's has the same CID.
-    stored = [
-        file.read_bytes() for top in (lab.root.data, lab.worker.data) for file in top.rglob("*") if file.is_file()
-    ]
-    assert any(b"public" * 8 in data for data in stored)
-    assert not any(planted.encode() in data for data in stored)
+    assert is_stored("public" * 8, lab.worker.data)
+    assert not is_stored(planted, lab.root.data, lab.worker.data)
 
     warning = lab.run_program(tmp_path / "job.py", "put").stderr.partition("put() is sending")[2]
     assert {line.split(":")[0].strip() for line in warning.splitlines()[1:-1]} == {
@@ -625,7 +522,9 @@ for row in range(100):
 
 
 def test_a_terminal_shows_output_while_the_call_runs(lab, monkeypatch):
-    monkeypatch.setattr(sys, "stdout", terminal := Terminal())
+    terminal = io.StringIO()
+    terminal.isatty = lambda: True
+    monkeypatch.setattr(sys, "stdout", terminal)
     client = lab.connect()
     signal = lab.granted / "seen"
     job = start_relayed(

@@ -2,19 +2,17 @@
 
 import json
 import os
+import shutil
 import textwrap
 
 import psutil
 import pytest
 
+from harness.caller import PROGRAMS, SWARM
 from harness.package_index import list_files, write_files
-from harness.scene import Scene, until
+from harness.scene import until
 from swarm.functions.child import NICENESS
 from swarm.worker.code.process import MAX_PROCESSES
-from tests.acceptance.test_drop_ins import SWARM, Caller
-from tests.acceptance.test_sent_code import Lab
-
-pytestmark = pytest.mark.xdist_group("successive_pools")  # so that the swarm is started only once
 
 PREAMBLE = """
 import json, multiprocessing, os, sys
@@ -28,28 +26,24 @@ def run_alone(function, *args):
 """
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory):
-    with Scene(tmp_path_factory.mktemp("successive_pools")) as scene:
-        yield Caller(Lab(scene))
-
-
 def run(caller, source, *options, **variables):
     """Run a program, and return the JSON that it prints."""
-    done = caller.run(SWARM, "python", *options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
+    done = caller.run_swarm(*options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
 
-def test_a_new_pool_sees_nothing_of_an_earlier_one_in_the_same_sandbox(caller):
-    done = caller.run(SWARM, "python", "--no-local", "successive.py")
+def test_a_new_pool_sees_nothing_of_an_earlier_one_in_the_same_sandbox(caller, lab):
+    for program in PROGRAMS.glob("*.py"):
+        shutil.copy(program, caller.directory)
+    done = caller.run_swarm("--no-local", "successive.py")
     pools = list(map(json.loads, done.stdout.splitlines()))
     assert len({found.pop("sandbox") for found in pools}) == 1, done.stderr
     fresh = {"library": False, "directory": "caller", "threads": [], "sleeps": 0, "files": [], "signals": []}
     assert pools == [{"calls": [n], "level": n, "variables": [f"POOL_{n}"], **fresh} for n in (1, 2, 3)]
 
 
-def test_open_pools_keep_their_own_processes(caller):
+def test_open_pools_keep_their_own_processes(caller, lab):
     source = """
     CALLS = []
     def count():
@@ -61,13 +55,13 @@ def test_open_pools_keep_their_own_processes(caller):
     assert run(caller, source) == [1, 1, 2, 2]
 
 
-def test_runs_of_a_program_share_no_sandbox(caller):
+def test_runs_of_a_program_share_no_sandbox(caller, lab):
     source = "print(json.dumps([run_alone(name_sandbox) for _ in range(2)]))"
     first, second = (run(caller, source, PYTHONHASHSEED="1") for _ in range(2))
     assert first[0] == first[1] != second[0] == second[1]
 
 
-def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
+def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
     source = """
     def run_as(key):
         os.environ["SWARM_KEY"] = key
@@ -75,13 +69,13 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
     print(json.dumps([run_as(key) for key in sys.stdin.read().split()]))
     """
     # Bob is last, because a sandbox waits only a few seconds for its next pool, and his may take longer to start.
-    keys = [caller.lab.keys[name] for name in ("alice", "alice", "bob")]
+    keys = [lab.keys[name] for name in ("alice", "alice", "bob")]
     process = caller.start(SWARM, "python", "-c", PREAMBLE + textwrap.dedent(source))
     output, errors = process.communicate(" ".join(keys))
     alice, alice_again, bob = json.loads(output or pytest.fail(errors))
     assert alice == alice_again != bob
-    jobs = [next(iter(caller.lab.connect(name).jobs())) for name in ("alice", "bob")]
-    tasks = [next(iter(caller.lab.connect(job.owner).tasks(job=job.id))) for job in jobs]
+    jobs = [next(iter(lab.connect(name).jobs())) for name in ("alice", "bob")]
+    tasks = [next(iter(lab.connect(job.owner).tasks(job=job.id))) for job in jobs]
     assert tasks[0].spec["code"] == tasks[1].spec["code"]
 
 
@@ -95,10 +89,10 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller):
         "__import__('ctypes').CDLL(None).shmget(7, 4096, 0o1600)",
     ],
 )
-def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement, tmp_path):
+def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, lab, statement):
     """A thread runs the statement after its call, which would undo changes to shared files."""
-    write_files(caller.home, {"data/input.txt": "original"})
-    pipe = caller.lab.granted / tmp_path.name
+    write_files(caller.directory, {"data/input.txt": "original"})
+    pipe = lab.granted / os.urandom(8).hex()
     os.mkfifo(pipe)
     source = f"""
     import select, threading
@@ -123,7 +117,7 @@ def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, statement, tmp_pa
     assert content == "original"
 
 
-def test_a_later_pool_has_the_limits_of_a_sandbox(caller):
+def test_a_later_pool_has_the_limits_of_a_sandbox(caller, lab):
     source = """
     import resource
     def read_limits():
@@ -138,7 +132,7 @@ def test_a_later_pool_has_the_limits_of_a_sandbox(caller):
     assert run(caller, source) == [[NICENESS, MAX_PROCESSES]] * 2
 
 
-def test_a_crash_in_a_later_pool_is_described(caller):
+def test_a_crash_in_a_later_pool_is_described(caller, lab):
     source = """
     def crash(number):
         return os.kill(os.getpid(), number) if number else os._exit(7)
@@ -155,16 +149,16 @@ def test_a_crash_in_a_later_pool_is_described(caller):
     assert "was killed by SIGTERM" in killed
 
 
-def test_known_packages_stay_imported_without_their_state(caller):
+def test_known_packages_stay_imported_without_their_state(caller, lab):
     source = """
 import os
 IMPORTED_BY = os.getpid()
 MODE = os.environ.get("MODE")
 calls = []
 """
-    site = next(caller.home.glob("venv/lib/*/site-packages"))
+    site = caller.create_environment()
     for name in ("scipy", "other"):
-        caller.lab.index.add(name, "1.0", source)
+        lab.index.add(name, "1.0", source)
         write_files(site, list_files(name, "1.0", source))
     source = """
     import other, scipy
@@ -180,14 +174,14 @@ calls = []
     assert run(caller, source) == [[cold, 1, "fast"], [warm, 1, "fast"], [warm, 1, "fast"], [cold, 1, "exact"]]
 
 
-def test_no_sandbox_outlives_a_program_with_several_pools(caller):
+def test_no_sandbox_outlives_a_program_with_several_pools(caller, lab):
     run(caller, "print(json.dumps([run_alone(name_sandbox) for _ in range(3)]))")
-    worker = psutil.Process(caller.lab.worker.process.pid)
+    worker = psutil.Process(lab.worker.process.pid)
     assert worker.children()
     until(lambda: not worker.children(), "the sandboxes to end")
 
 
-def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller):
+def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller, lab):
     source = """
     import gc
     CALLS = []
@@ -202,7 +196,7 @@ def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller):
     assert run(caller, source, "--no-local") == [1, 2, 1, 2]
 
 
-def test_a_pool_connects_again_after_one_that_was_stopped(caller):
+def test_a_pool_connects_again_after_one_that_was_stopped(caller, lab):
     source = """
     import time
     with multiprocessing.Pool(1) as pool:
@@ -210,6 +204,6 @@ def test_a_pool_connects_again_after_one_that_was_stopped(caller):
         pool.apply_async(time.sleep, [600])
     print([run_alone(abs, -2), run_alone(abs, -3)])
     """
-    earlier = {job.id for job in caller.client.jobs()}
-    assert run(caller, source) == [2, 3]
-    assert [job.done for job in caller.client.jobs() if job.id not in earlier] == [True] * 3
+    with caller.record_jobs() as jobs:
+        assert run(caller, source) == [2, 3]
+    assert [caller.client.job(job).done for job in jobs] == [True] * 3

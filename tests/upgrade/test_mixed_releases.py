@@ -1,28 +1,25 @@
 """Callers and workers of the previous releases, which are taken from Git's history, work with today's.
 
 To add a scenario, put a program in ``scenarios``. It must print and write the same with ``swarm python`` as with
-``python``. If its first line starts with ``# swarm python``, the rest of that line gives the options.
+``python``. A line such as ``# swarm: --files out`` gives the options.
 """
 
 import compileall
 import functools
-import shlex
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 
-import attrs
 import pytest
 
 import swarm
+from harness.caller import Caller
 from harness.package_index import write_files
-from harness.patience import TEST_TIMEOUT_S
-from harness.scene import PROJECT, Root, Scene, command
-from harness.tied import tied
+from harness.scene import PROJECT, Scene
+from swarm.client import Client
 from tests.upgrade import code_program, releases
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("mixed-releases")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("mixed-releases")]
 
 PREVIOUS = "0.6.0"
 FIRST_WITH_DROP_INS = "0.4.0"
@@ -35,34 +32,20 @@ SWARMS = {
     "oldest worker": (None, None, FIRST_WITH_DROP_INS),
 }
 SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.py"))
-OPTIONS_PREFIX = "# swarm python"
 MPMATH = "import types\nmp = types.SimpleNamespace(prec=53)\n"
 
 
-@attrs.frozen
-class Caller:
-    """A user with the release in ``source``, whose root has one worker."""
+def log_in(root, source):
+    """Return a user who has the release in ``source``."""
+    home = root.scene.directory / "home"
+    releases.create_home(home)
+    caller = root.scene.closing.enter_context(Caller(home, releases.build_environment(home, source, root)))
+    caller.client = root.scene.closing.enter_context(Client(root.url, root.operator_key))
+    return caller
 
-    root: Root
-    source: Path
-    home: Path
 
-    def run(self, directory, *arguments):
-        environment = releases.build_environment(self.home, self.source, self.root)
-        done = subprocess.run(
-            tied(arguments),
-            cwd=directory,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=TEST_TIMEOUT_S,
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        return done
-
-    def list_completed(self):
-        return {task["id"] for task in self.root.api.call("GET", "/v1/tasks", status="completed").ok()["items"]}
+def count_completed(caller):
+    return len(list(caller.client.tasks(status="completed")))
 
 
 @pytest.fixture(scope="module")
@@ -87,42 +70,30 @@ def caller(request, get_source, tmp_path_factory):
         releases.allow_code(root)
         worker = releases.start_worker(root, get_source(worker_version), name="alice")
         assert worker.listing()["version"] == (worker_version or swarm.__version__)
-        releases.create_home(directory / "home")
-        yield Caller(root, get_source(caller_version), directory / "home")
-
-
-def create_project(directory, program):
-    directory.mkdir()
-    shutil.copy(program, directory)
-    (directory / "mpmath.py").write_text(MPMATH)
-    return directory
-
-
-def read_files(directory):
-    return {str(path.relative_to(directory)): path.is_dir() or path.read_bytes() for path in directory.rglob("*")}
+        yield log_in(root, get_source(caller_version))
 
 
 @pytest.mark.parametrize("program", SCENARIOS, ids=lambda program: program.stem)
 def test_program_prints_and_writes_the_same_as_with_python(caller, program, tmp_path):
-    first_line = program.read_text().partition("\n")[0]
-    options = shlex.split(first_line.removeprefix(OPTIONS_PREFIX)) if first_line.startswith(OPTIONS_PREFIX) else []
-    plain = create_project(tmp_path / "plain", program)
-    sent = create_project(tmp_path / "sent", program)
-    expected = caller.run(plain, "python", program.name)
-    earlier = caller.list_completed()
+    copy = Path(shutil.copy(program, tmp_path))
+    (tmp_path / "mpmath.py").write_text(MPMATH)
+    expected = caller.run_copy(copy, None)
+    earlier = count_completed(caller)
 
-    done = caller.run(sent, *command("swarm"), "python", *options, program.name)
+    found = caller.run_copy(copy, [])
 
-    assert (done.stdout, read_files(sent)) == (expected.stdout, read_files(plain)), done.stderr
-    assert caller.list_completed() > earlier, done.stderr
+    assert expected.result.exit_code == 0, expected.messages
+    assert found.result == expected.result, found.messages
+    assert count_completed(caller) > earlier, found.messages
 
 
 def test_pool_returns_values_files_and_errors(caller, tmp_path):
     shutil.copy(code_program.__file__, tmp_path)
     (tmp_path / code_program.PRICES_FILE).write_text(code_program.PRICES)
 
-    done = caller.run(tmp_path, sys.executable, "code_program.py", "finished")
+    done = caller.run(sys.executable, "code_program.py", "finished", cwd=tmp_path)
 
+    assert done.returncode == 0, done.stderr
     assert done.stdout == "Quote(price=Decimal('6.20'), currency='EUR')\nASSAM\n('mate',)\n"
 
 
@@ -140,12 +111,13 @@ with swarm.ProcessPoolExecutor(2, with_local=False) as pool:
 @pytest.mark.parametrize("caller", ["oldest worker"], indirect=True)
 def test_an_old_worker_keeps_the_order_of_sets_and_the_identity_of_nans(caller, tmp_path):
     (tmp_path / "inherited.py").write_text(INHERITED)
-    earlier = caller.list_completed()
+    earlier = count_completed(caller)
 
-    done = caller.run(tmp_path, sys.executable, "inherited.py")
+    done = caller.run(sys.executable, "inherited.py", cwd=tmp_path)
 
+    assert done.returncode == 0, done.stderr
     assert done.stdout == "[[15, 7], [15, 7]] True [nan, nan]\n"
-    assert caller.list_completed() > earlier, done.stderr
+    assert count_completed(caller) > earlier, done.stderr
 
 
 SHARING = """
@@ -171,8 +143,8 @@ def test_the_own_lane_works_beside_an_old_root_and_worker(get_source, tmp_path):
         root = scene.root("--p2p", "off")
         releases.allow_code(root)
         releases.start_worker(root, previous, name="alice")
-        releases.create_home(tmp_path / "home")
-        caller = Caller(root, PROJECT, tmp_path / "home")
+        caller = log_in(root, PROJECT)
         for arguments in (["sharing.py", "1"], ["--with-local", "sharing.py", "2"]):
-            done = caller.run(tmp_path / "project", *command("swarm"), "python", *arguments)
+            done = caller.run_swarm(*arguments, cwd=tmp_path / "project")
+            assert done.returncode == 0, done.stderr
             assert done.stdout == "[True, True, True, True]\n", done.stderr

@@ -16,8 +16,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from harness.caller import Caller
 from harness.lab_hosts import Lab, open_lab
-from harness.lab_hosts.caller import Caller, open_caller
+from harness.lab_hosts.caller import open_caller
 from scripts.bench.calling import run_on_host
 from scripts.bench.calling.systems import ISOLATED, PACKAGES, PROGRAMS
 from scripts.bench.environments import install_package

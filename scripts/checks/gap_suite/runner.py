@@ -16,8 +16,8 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
+from harness.caller import Caller
 from harness.lab_hosts import Lab, open_lab
-from harness.tied import tied
 from scripts.checks.gap_suite.servers import receive_posts
 from scripts.checks.gap_suite.suites import Configuration, Mode, Outcome
 from scripts.dev.in_venv import ROOT
@@ -133,12 +133,14 @@ class Runner:
         log_path = self._cache / f"logs/{log}.txt"
         log_path.parent.mkdir(exist_ok=True)
         posts: list[str] = []
-        with receive_posts(directory / "run/socket", posts) as port, log_path.open("w") as stderr:
+        with (
+            receive_posts(directory / "run/socket", posts) as port,
+            Caller(self._work, variables, timeout_s=_TIMEOUT_S) as caller,
+        ):
             settings = json.dumps({"names": names, "base": base, "port": port, "patience_s": self._patience_s})
-            command = tied([*argv, f"{suite}.py", settings])
-            streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": stderr}
-            done = subprocess.run(command, cwd=self._work, env=variables, timeout=_TIMEOUT_S, check=False, **streams)
-        run = Run(done.returncode, {}, log_path.read_text())
+            done = caller.run(*argv, f"{suite}.py", settings)
+        log_path.write_text(done.stderr)
+        run = Run(done.returncode, {}, done.stderr)
         files = list_files(Path(base or self._home))
         for line in done.stdout.splitlines():
             outcome = Outcome(**json.loads(line))

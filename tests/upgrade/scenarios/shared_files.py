@@ -1,4 +1,4 @@
-# swarm python --files data --files results
+# swarm: --files data --files results
 """Calls that read, write, append to, rename and delete files, with multiprocessing.Pool."""
 
 import multiprocessing

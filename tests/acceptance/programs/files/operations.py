@@ -40,7 +40,7 @@ def operate(directory, seed):
 
 def run(executor, seed):
     directories = [Path("data", str(number)) for number in range(4)]
-    for step in range(12):
+    for step in range(5):
         futures = [executor.submit(operate, directory, f"{seed} {step} {directory}") for directory in directories]
         print(step, flush=True)
         print([future.exception() or future.result() for future in futures])

@@ -1,6 +1,7 @@
 """Map calls that need a compiled package, which installs much faster than scikit-learn."""
 
-import joblib
+import multiprocessing
+
 from lxml import etree
 
 
@@ -8,4 +9,6 @@ def count_items(number):
     return len(etree.fromstring(f"<list>{'<item/>' * number}</list>"))
 
 
-print(joblib.Parallel(n_jobs=-1)(joblib.delayed(count_items)(number) for number in range(4)))
+if __name__ == "__main__":
+    with multiprocessing.Pool() as pool:
+        print(pool.map(count_items, range(4)))
