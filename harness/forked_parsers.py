@@ -19,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from harness.pidfd import pidfd_open, pidfd_send_signal
 from harness.tied import make_run_directory, tied
 from swarm.process.fast_import import import_lean
 
@@ -43,7 +44,7 @@ class _Fork:
     def kill(self) -> None:
         if self._process is not None:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._process, signal.SIGKILL)
+                pidfd_send_signal(self._process, signal.SIGKILL)
 
     def wait(self, timeout: float) -> None:
         process, self._process = self._process, None
@@ -105,7 +106,7 @@ def _serve(listener: socket.socket) -> None:
                 os.dup2(stream, 0)
                 os.dup2(stream, 1)
                 os.close(stream)
-                socket.send_fds(connection, [str(os.getpid()).encode()], [os.pidfd_open(os.getpid())])
+                socket.send_fds(connection, [str(os.getpid()).encode()], [pidfd_open(os.getpid())])
                 return
 
 

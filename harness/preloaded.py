@@ -29,6 +29,7 @@ from typing import Any, Final
 from harness.forked_parsers import fork_parsers
 from harness.network.netns import Namespace
 from harness.patience import TEST_TIMEOUT_S
+from harness.pidfd import pidfd_open, pidfd_send_signal
 from harness.tied import tied
 from harness.unsynced import skip_ledger_syncs
 
@@ -77,7 +78,7 @@ class Process:
         request["keywords"] = pickle.dumps(keywords or {}).hex()
         self.pid: int = _call_server(request, out, err)
         self.returncode: int | None = None
-        self._process = os.pidfd_open(self.pid)
+        self._process = pidfd_open(self.pid)
 
     def poll(self) -> int | None:
         """Return the exit code, the negated signal number, or None if the process is still running."""
@@ -98,7 +99,7 @@ class Process:
     def send_signal(self, number: int) -> None:
         """Send a signal if the process is still running."""
         if self.poll() is None:
-            signal.pidfd_send_signal(self._process, number)
+            pidfd_send_signal(self._process, number)
 
     def kill(self) -> None:
         """Send SIGKILL."""

@@ -1,6 +1,7 @@
 """Child processes that exit with the test run, even if it is killed.
 
-``setpriv`` from util-linux sets ``PR_SET_PDEATHSIG`` and then execs the program, so the PID stays the same.
+``setpriv`` from util-linux sets ``PR_SET_PDEATHSIG`` and then execs the program, so the PID stays the same. Without
+that program, only a test run that ends normally stops its children.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import tempfile
 import threading
 from collections.abc import Sequence
 from pathlib import Path
+
+_SETPRIV = shutil.which("setpriv")
 
 
 def tied(argv: Sequence[str | Path], *, death_signal: signal.Signals = signal.SIGKILL) -> list[str]:
@@ -27,7 +30,9 @@ def tied(argv: Sequence[str | Path], *, death_signal: signal.Signals = signal.SI
     """
     if threading.current_thread() is not threading.main_thread():
         raise RuntimeError("the kernel ties a program to the thread that starts it: start it from the main thread")
-    return ["setpriv", "--pdeathsig", death_signal.name, "--", *map(str, argv)]
+    if _SETPRIV is None:
+        return list(map(str, argv))
+    return [_SETPRIV, "--pdeathsig", death_signal.name, "--", *map(str, argv)]
 
 
 def make_run_directory(name: str) -> Path:

@@ -11,6 +11,8 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from harness.scene import PROJECT
+
 _UNUSED = (
     *("include", "share", "man", "conda-meta", "sbin", "*-conda*", "compiler_compat"),
     *("lib/**/*.a", "lib/**/__pycache__", "lib/*tcl*", "lib/tk*", "lib/libtk*", "lib/tdbc*", "lib/terminfo"),
@@ -39,8 +41,8 @@ def _build_archive(archive: Path) -> int:
     """Write the archive, and return the interpreter's patch version."""
     with tempfile.TemporaryDirectory(dir=archive.parent) as directory:
         prefix = Path(directory, "python")
-        create = ["micromamba", "create", "--yes", "--quiet", "--no-pyc", "--prefix", prefix]
-        subprocess.run([*create, "--override-channels", "--channel=conda-forge", "python=3.11"], check=True)
+        installed = subprocess.check_output([PROJECT / "scripts/dev/install", "python", "3.11"], text=True)
+        shutil.copytree(Path(installed.strip()).parents[1], prefix, symlinks=True)
         patch = subprocess.check_output([prefix / "bin/python3", "-c", "import sys; print(sys.version_info.micro)"])
         unused = [path for pattern in _UNUSED for path in prefix.glob(pattern)]
         unused += [path for path in prefix.glob("bin/*") if path.name not in ("python", "python3", "python3.11")]
