@@ -24,7 +24,6 @@ from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser
 from harness.services.postgres import Postgres, postgres_cluster
 from harness.unsynced import skip_ledger_syncs
 from swarm.privacy import known
-from tests.tiers import is_exhaustive, is_long, may_have_tests
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -84,9 +83,6 @@ def _clean_logs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.fixture(scope="session", autouse=True)
 def _fork_parsers() -> Iterator[None]:
     """Start the parsers' fork server before any test can count it among its own processes."""
-    if not hasattr(os, "pidfd_open"):  # as in conda-forge's builds of Python
-        yield
-        return
     fork_parsers()
     with running_parser_server() as address, pytest.MonkeyPatch.context() as patch:
         patch.setenv(SERVER_VARIABLE, address)
@@ -94,7 +90,7 @@ def _fork_parsers() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def postgres() -> Iterator[Postgres]:
+def postgres(needs_postgres: None) -> Iterator[Postgres]:
     """The session's cluster, started by the first test that needs it."""
     with postgres_cluster(durable=False) as cluster:
         yield cluster
@@ -125,29 +121,6 @@ def pytest_pycollect_makeitem(
         if not marks & {"trio", "asyncio"}:
             getattr(pytest.mark, _event_loop_for(collector.path))(obj)  # a mark is kept on the function itself
     return (yield)
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the files that have no test of the selected tier."""
-    tier = config.getoption("markexpr")
-    if tier in ("not long", "long", "long and not exhaustive", "exhaustive") and collection_path.match("test_*.py"):
-        file = str(collection_path.relative_to(config.rootpath))
-        return None if may_have_tests(file, long=tier != "not long") else True
-    return None
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Apply the rules of ``tests/tiers.py`` before ``-m`` selects tests."""
-    variant = getattr(item, "callspec", None)
-    is_first_variant = variant is None or not any(variant.indices.values())
-    if is_long(item.nodeid, variant.params if variant else {}, is_first_variant=is_first_variant):
-        item.add_marker("long")
-    if not item.get_closest_marker("long"):
-        return
-    if is_exhaustive(item.nodeid):
-        item.add_marker("exhaustive")
-    if not may_have_tests(item.nodeid.partition("::")[0], long=True):
-        raise pytest.UsageError(f"the long tier would not collect {item.nodeid}; see may_have_tests in tests/tiers.py")
 
 
 @pytest.hookimpl(trylast=True)

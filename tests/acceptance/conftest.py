@@ -18,7 +18,7 @@ from harness.services.hardhat import Hardhat, running_hardhat
 
 
 @pytest.fixture(scope="session")
-def hardhat() -> Iterator[Hardhat]:
+def hardhat(needs_hardhat: None) -> Iterator[Hardhat]:
     """Start a separate chain, because ``tests/rendezvous/chain`` moves its chain's clock forward."""
     with running_hardhat() as node:
         yield node
@@ -52,7 +52,7 @@ def caller(tmp_path: Path, installation: Path) -> Iterator[Caller]:
 
 
 @pytest.fixture(scope="session")
-def code_swarm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CodeSwarm]:
+def code_swarm(tmp_path_factory: pytest.TempPathFactory, needs_sandbox: None) -> Iterator[CodeSwarm]:
     with Scene(tmp_path_factory.mktemp("code_swarm")) as shared_scene:
         yield CodeSwarm(shared_scene)
 
@@ -67,7 +67,7 @@ def lab(code_swarm: CodeSwarm, request: pytest.FixtureRequest) -> CodeSwarm:
 
 
 @pytest.fixture
-def own_lab(scene: Scene, caller: Caller) -> CodeSwarm:
+def own_lab(scene: Scene, caller: Caller, needs_sandbox: None) -> CodeSwarm:
     """A new swarm, for a test that changes it permanently."""
     swarm = CodeSwarm(scene)
     swarm.log_in(caller)
@@ -82,7 +82,9 @@ def host_project(caller: Caller, tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="session")
-def ssh_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Caller]:
+def ssh_lab(
+    tmp_path_factory: pytest.TempPathFactory, needs_netns: None, needs_sandbox: None, needs_sshd: None
+) -> Iterator[Caller]:
     """Start three hosts that share an installation, and yield the user who has added ``box`` and ``strict``."""
     directory = tmp_path_factory.mktemp("ssh_lab")
     with open_lab(directory / "lab") as hosts:
@@ -110,10 +112,3 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if report.when == "call" and report.failed and isinstance(current_scene, Scene):
         report.sections.append(("process logs", current_scene.tails()))
     return report
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    here = Path(__file__).parent
-    for item in items:
-        if item.path.is_relative_to(here):
-            item.add_marker("acceptance")

@@ -3,6 +3,8 @@
 import json
 import re
 
+import pytest
+
 from harness.caller import SWARM
 from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host
@@ -27,6 +29,9 @@ with concurrent.futures.ProcessPoolExecutor() as pool:
 """
 
 
+@pytest.mark.netns
+@pytest.mark.sandbox
+@pytest.mark.sshd
 def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(caller, host_project, tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         host = lab.add_host("lab1", has_python=True, has_bubblewrap=True, cores=1)
@@ -60,6 +65,7 @@ def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(caller, h
         assert "their host is no longer trusted" in removed.stderr
 
 
+@pytest.mark.slow
 def test_only_the_added_host_of_a_run_has_the_label_of_added_hosts(caller, host_project, tmp_path):
     program = """
         import json, swarm, time

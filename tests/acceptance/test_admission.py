@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 import httpx
+import pytest
 
 from harness.free_port import free_port
 from harness.network.netns import Namespace, two_machines
@@ -13,6 +14,8 @@ from harness.scene import ChildProcess, Scene, command, noop, until
 from harness.services.nginx import is_listening, nginx_command
 from swarm.protocol.local_proof import list_secret_directories
 from swarm.protocol.signing import parse_join_link
+
+pytestmark = pytest.mark.slow
 
 NO_P2P = ("--p2p", "off")
 
@@ -46,6 +49,8 @@ def assert_told_to_use_link(worker: ChildProcess) -> None:
     assert "swarm-root invite" in worker.log.read_text()
 
 
+@pytest.mark.netns
+@pytest.mark.proxy
 def test_remote_worker_behind_default_nginx_gets_tasks_only_with_a_link(scene: Scene) -> None:
     server, address, remote, _ = scene.closing.enter_context(two_machines())
     root = scene.root(*NO_P2P, netns=server)
@@ -80,6 +85,7 @@ def test_local_worker_joins_any_root_of_its_user_whatever_its_environment(scene:
         assert root.api.wait_done(job, guard=[worker.process])["counts"] == {"completed": 1}
 
 
+@pytest.mark.proxy
 def test_server_that_relays_a_local_workers_enrolment_gets_no_key(scene: Scene) -> None:
     root = scene.root(*NO_P2P)
     relay = start_nginx(scene, "relay", "127.0.0.1", free_port(), root.url)

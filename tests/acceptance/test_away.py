@@ -17,6 +17,8 @@ from harness.preloaded import run
 from harness.scene import AWAIT_WORKERS, Scene, Worker, until
 from harness.sites import ReceivedRequest, open_site, reply
 
+pytestmark = pytest.mark.slow
+
 LEASE_S = 4
 PAGES = 12
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from harness.preloaded import run
 from harness.scene import Scene
 from harness.sites import open_site, reply
@@ -15,6 +17,7 @@ def swarm_root(*arguments: str | Path) -> str:
     return result.stdout
 
 
+@pytest.mark.slow
 def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
     with open_site({f"/{n}": reply(f"<h1>Tea {n}</h1>".encode()) for n in range(4)}) as site:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")

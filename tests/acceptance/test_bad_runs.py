@@ -21,7 +21,7 @@ from swarm.client import Client
 from swarm.errors import BadRun
 from tests.command import CommandResult, Swarm
 
-pytestmark = pytest.mark.xdist_group("bad_runs")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("bad_runs")]
 
 FORM = "<form><input name=user><input type=password name=password></form>"
 TITLE, PRICE = ("-e", "title=h1::text"), ("-e", "price=.price::text")

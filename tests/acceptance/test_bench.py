@@ -6,9 +6,13 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
 from harness.tied import tied
+
+pytestmark = pytest.mark.exhaustive
 
 #: The run takes half a minute on an idle two-core machine.
 RUN_S = 3 * TEST_TIMEOUT_S

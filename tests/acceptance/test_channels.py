@@ -18,7 +18,7 @@ from rendezvous.chain.escrow import decode_channel
 from swarm.eth.calldata import channel_call
 from tests.acceptance.test_paid import check_earnings
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 TASKS = 12
 

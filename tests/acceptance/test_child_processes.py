@@ -14,6 +14,8 @@ from tests.process_state import find_descendants, list_processes
 from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = ("--tasks", SAMPLES, "--p2p", "off")
 
 
@@ -37,7 +39,7 @@ def wait_for_exit(pids):
     until(lambda: not pids & list_processes().keys(), "the processes to exit")
 
 
-@pytest.mark.parametrize("calls", [3, pytest.param(100, marks=pytest.mark.long)])
+@pytest.mark.parametrize("calls", [3, pytest.param(100, marks=pytest.mark.exhaustive)])
 def test_worker_survives_hanging_calls_and_sigterm_leaves_no_process(scene, root, tmp_path, calls):
     alice = scene.worker(root, *OPTIONS, "--processes", "2", "--grace", "0.1", name="alice")
 

@@ -16,6 +16,7 @@ def read_guide_commands() -> list[str]:
     return [line.strip() for line in text.splitlines() if line.startswith("    ")]
 
 
+@pytest.mark.kubo
 def test_only_peers_with_the_key_can_connect(scene: Scene) -> None:
     make_key, run_root, run_worker, configure_kubo = read_guide_commands()
     assert "--psk closed.key" in run_root

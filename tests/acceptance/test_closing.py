@@ -22,7 +22,10 @@ def swarm_over_tls(tmp_path_factory):
         yield scene, scene.site()
 
 
-@pytest.mark.parametrize("rounds", [len(closing_program.ENDINGS), pytest.param(LONG_ROUNDS, marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "rounds", [len(closing_program.ENDINGS), pytest.param(LONG_ROUNDS, marks=pytest.mark.exhaustive)]
+)
 def test_files_are_intact_and_no_thread_remains(swarm_over_tls, tmp_path, rounds):
     scene, site = swarm_over_tls
     command = [sys.executable, closing_program.__file__, str(tmp_path), site, str(rounds)]

@@ -12,10 +12,13 @@ from collections import Counter
 from pathlib import Path
 
 import httpx
+import pytest
 
 from harness.network.netns import two_machines
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, ChildProcess, Scene, command, until
+
+pytestmark = pytest.mark.slow
 
 PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")
@@ -36,6 +39,7 @@ def _crawl(scene: Scene, name: str, url: str, *options: str) -> ChildProcess:
     return scene.start(name, argv, env={**homes, "SWARM_PROFILE": str(scene.directory / "none.json")})
 
 
+@pytest.mark.smoke
 def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> None:
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
@@ -122,6 +126,7 @@ def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> 
     assert Counter(third.values()) == {"unchanged": 99}
 
 
+@pytest.mark.netns
 def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
     pages = scene.directory / "pages"
     pages.mkdir()

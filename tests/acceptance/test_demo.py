@@ -20,7 +20,7 @@ from swarm.errors import ConfigurationError
 from swarm.worker.code.sandbox import Sandbox
 from tests.acceptance.test_guide import read_commands
 
-pytestmark = pytest.mark.acceptance
+pytestmark = [pytest.mark.hardhat, pytest.mark.kubo, pytest.mark.slow]
 
 #: Under a minute on an idle machine of two cores.
 DEMO_S = 2 * TEST_TIMEOUT_S
@@ -74,6 +74,7 @@ def list_labels(lines: list[str]) -> list[str]:
     return [line.partition(" ")[0] for line in lines]
 
 
+@pytest.mark.smoke
 def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
@@ -115,7 +116,10 @@ def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     assert sum(int(pages) for _, pages, _ in earnings) == 23
 
 
-@pytest.mark.parametrize(("number", "options"), [(signal.SIGINT, ()), (signal.SIGTERM, ("--unpaid",))])
+@pytest.mark.parametrize(
+    ("number", "options"),
+    [pytest.param(signal.SIGINT, (), marks=pytest.mark.exhaustive), (signal.SIGTERM, ("--unpaid",))],
+)
 def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Signals, options: tuple[str, ...]) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()

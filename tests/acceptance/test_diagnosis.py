@@ -7,6 +7,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+import pytest
+
 from harness.network.internet import Host, new_internet
 from harness.scene import Scene
 from swarm.api.peer_access import probe_peer
@@ -15,6 +17,8 @@ from swarm.doctor.finding import Finding, Verdict
 from swarm.net.causes import Cause
 from swarm.net.diagnosis import diagnose
 from swarm.wire import PeerSettings
+
+pytestmark = pytest.mark.netns
 
 T = TypeVar("T")
 PORT = 8765

@@ -8,9 +8,13 @@ import secrets
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from harness.network.netns import two_machines
 from harness.scene import Root, Scene, Worker, noop, until
 from harness.services.nginx import nginx_command
+
+pytestmark = pytest.mark.slow
 
 #: The target is two seconds on an idle machine. Allow for load from other tests.
 MDNS_S = 5 * 2.0
@@ -27,6 +31,7 @@ def test_workers_connect_through_dht_and_stay_connected_without_root_peer(scene:
     until(lambda: _peer_count(alice) == 1 and _peer_count(bob) == 1, "the workers to be connected only to each other")
 
 
+@pytest.mark.netns
 def test_workers_connect_through_mdns_within_seconds_and_appear_on_the_map(scene: Scene) -> None:
     with two_machines() as (here, address, there, other_address):
         root = scene.root("--host-rate", "0", "--mdns", "on", netns=here, host=address)
@@ -67,6 +72,8 @@ def test_workers_connect_through_mdns_within_seconds_and_appear_on_the_map(scene
         until(lambda: _read_map(root) - optional == expected, "the map to show how each worker was found")
 
 
+@pytest.mark.netns
+@pytest.mark.proxy
 def test_offer_is_relayed_by_an_ineligible_worker(scene: Scene) -> None:
     """Bob claims only offered tasks and cannot reach the root's peer, so Alice must relay the offers."""
     with two_machines() as (here, address, there, other_address):

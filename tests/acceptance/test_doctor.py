@@ -7,10 +7,14 @@ import resource
 import signal
 from typing import Any
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Root, Scene, noop, until
 from harness.services.kubo import running_kubo
+
+pytestmark = pytest.mark.slow
 
 
 def _doctor(scene: Scene, *arguments: str, login: bool = True) -> tuple[int, dict[str, dict[str, Any]]]:
@@ -148,6 +152,7 @@ def _successor(scene: Scene, root: Root) -> dict[str, Any] | None:
     return findings if code == 0 else None
 
 
+@pytest.mark.kubo
 def test_unreachable_kubo_is_reported(scene: Scene) -> None:
     with running_kubo(scene.directory / "kubo") as kubo:
         root = scene.root("--p2p", "off", "--ipfs", kubo.multiaddr)

@@ -20,6 +20,8 @@ from swarm.content.call_reports import decode_report
 from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def _project(caller):
@@ -59,12 +61,12 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
-        ("indirect_settings", True),
-        ("joblib_forks", True),
+        pytest.param("indirect_settings", True, marks=pytest.mark.exhaustive),
+        pytest.param("joblib_forks", True, marks=pytest.mark.exhaustive),
         ("joblib_globals", True),
         ("library_settings", True),
         ("module_seed", True),
-        ("optimized", True),
+        pytest.param("optimized", True, marks=pytest.mark.exhaustive),
         ("script_classes", True),
         ("stuck_call", True),
         ("kept_here", False),
@@ -90,8 +92,18 @@ def test_pools_inside_libraries_are_replaced(caller, lab):
     assert functions >= {"libraries.lambda", "libraries.scale"}, messages
 
 
-@pytest.mark.parametrize("program", ["state.py", "libraries.py", "groups.py"])
-@pytest.mark.parametrize("options", [["--local"], ["--local", "--name", "job"]], ids=["own lane", "local swarm"])
+@pytest.mark.parametrize(
+    ("program", "options"),
+    [
+        ("state.py", ["--local"]),
+        ("libraries.py", ["--local"]),
+        ("groups.py", ["--local"]),
+        # A named job runs on the local swarm instead of the own lane.
+        pytest.param("state.py", ["--local", "--name", "job"], marks=pytest.mark.smoke),
+        pytest.param("libraries.py", ["--local", "--name", "job"], marks=pytest.mark.exhaustive),
+        pytest.param("groups.py", ["--local", "--name", "job"], marks=pytest.mark.exhaustive),
+    ],
+)
 def test_this_machine_gives_the_same_output(caller, program, options):
     """The user has a login, whose root would refuse any connection."""
     with socket.socket() as closed:
@@ -399,6 +411,7 @@ def test_results_are_unpickled_only_from_trusted_workers(caller, lab):
     assert "swarm-root invite --trusted" in caller.run_swarm("--trust-results", "-c", source).stderr
 
 
+@pytest.mark.other_python
 def test_calls_need_the_same_version_of_python(caller, lab):
     prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
     for wheel in prefix.glob("wheels/*.whl"):

@@ -6,12 +6,15 @@ import json
 import sys
 from typing import Any
 
+import pytest
+
 from harness.preloaded import run as run_command
 from harness.scene import PROJECT, Scene, until
 from swarm.client import Client, Result
 from swarm.wire import NewTask
 
 
+@pytest.mark.exhaustive
 def test_embedded_worker_example_counts_words(scene: Scene) -> None:
     site = scene.site("--pages", "3")
     root = scene.root("--host-rate", "0", "--p2p", "off", "--allow-private", "on")
@@ -63,6 +66,7 @@ Worker(
 """
 
 
+@pytest.mark.slow
 def test_embedded_worker_survives_its_functions_and_delivers_their_files(scene: Scene) -> None:
     root = scene.root("--host-rate", "0")
     worker = scene.start("unruly", [sys.executable, "-c", UNRULY, root.join_link, str(scene.directory / "data")])

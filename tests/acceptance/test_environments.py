@@ -181,6 +181,7 @@ def test_the_code_may_have_an_older_attrs_than_the_child_needs(lab):
     assert result(run_bundle(lab.connect(), lock=lock, source="import attr\ndef f(): return attr.AGE")) == 21
 
 
+@pytest.mark.other_python
 @pytest.mark.parametrize("sandbox", ["on", "off"])
 def test_a_call_runs_on_the_callers_version_of_python(lab, sandbox):
     prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())

@@ -144,6 +144,7 @@ def test_jobs_give_the_same_rows_on_both_roots(scene: Scene, postgres_database: 
     assert "swarm retry" not in resumed["verdict"][1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["crawl", "submit"])
 def test_job_with_cookies_starts_again_once_it_is_deleted(scene: Scene, name: str) -> None:
     move = Move(scene, (), ())

@@ -8,9 +8,10 @@ import pytest
 from swarm.content.file_uses import MAX_PATHS
 from tests.conda_environment import add_package
 
-pytestmark = [pytest.mark.usefixtures("ssh_hosts"), pytest.mark.xdist_group("ssh_hosts")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_hosts"), pytest.mark.xdist_group("ssh_hosts")]
 
 
+@pytest.mark.netns
 @pytest.mark.parametrize(("host", "trees"), [("box", "20"), ("strict", "6")])
 def test_seeded_operations_on_paths_give_the_results_of_python(caller, host, trees):
     expected, _ = caller.run_plain("operations.py", trees)
@@ -56,6 +57,7 @@ print(subprocess.check_output("out/tool1.py"))
 """
 
 
+@pytest.mark.netns
 def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(caller):
     files = {
         "stateful.py": STATEFUL,
@@ -421,6 +423,7 @@ print(len([os.remove(path) for path in glob.glob(f"{tempfile.gettempdir()}/{pref
 """
 
 
+@pytest.mark.netns
 def test_no_hidden_temporary_file_is_lost_on_an_added_host(caller):
     done = caller.run_swarm("--on", "box", "hidden.py", files={"hidden.py": HIDDEN}, **caller.await_workers())
 
@@ -442,6 +445,7 @@ with multiprocessing.Pool() as pool:
 """
 
 
+@pytest.mark.netns
 @pytest.mark.parametrize(
     ("host", "create"),
     [("box", "directory.mkdir()"), ("strict", "directory.mkdir(parents=True)"), ("other", "os.makedirs(directory)")],

@@ -6,6 +6,8 @@ import csv
 from itertools import count
 from pathlib import Path
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import ChildProcess, Scene, command
 from harness.sites import ReceivedRequest, open_site, reply
@@ -28,6 +30,7 @@ def _prices(file: Path) -> int:
         return sum(bool(row["price"]) for row in csv.DictReader(table))
 
 
+@pytest.mark.slow
 def test_layout_change_warns_and_rows_are_repaired_from_stored_pages(scene: Scene) -> None:
     served = count()
 

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
+
 from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, Worker, until
+
+pytestmark = pytest.mark.slow
 
 
 def _banner(worker: Worker) -> list[str] | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from harness.network.netns import new_namespace
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import ChildProcess, Scene, until
@@ -15,6 +17,8 @@ OPT_IN = ("--allow-unresolved", "on")
 DETAIL = f"{HOST} does not resolve locally, and --allow-unresolved is off"
 
 
+@pytest.mark.netns
+@pytest.mark.proxy
 def test_name_that_only_the_proxy_resolves_needs_the_owners_consent(scene: Scene) -> None:
     netns = scene.closing.enter_context(new_namespace("office"))
     hosts, config = scene.directory / "hosts", scene.directory / "tinyproxy.conf"

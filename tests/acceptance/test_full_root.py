@@ -3,11 +3,14 @@
 import json
 
 import httpx
+import pytest
 
 from harness.lab_suite.code_lab import POOL, CodeLab
 from harness.lab_suite.storage import MB, delete_jobs, fill_store, measure_blocks
 from harness.scene import until
 from tests.acceptance.test_money import Programs, settled, wallet
+
+pytestmark = pytest.mark.sandbox
 
 __all__ = ["wallet"]
 

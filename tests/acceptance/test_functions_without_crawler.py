@@ -9,7 +9,7 @@ import pytest
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 
-pytestmark = pytest.mark.xdist_group("functions_without_crawler")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("functions_without_crawler")]
 
 PROBE = Path(__file__).with_name("crawler_probe")
 SCRIPT = """

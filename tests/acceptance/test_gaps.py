@@ -4,6 +4,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 #: The variable looks secret, so the host does not get it.
 HOST = "env -u SORT_KEY -C / SWARM_PROCESSES=1"
 PROGRAM = """

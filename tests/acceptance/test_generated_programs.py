@@ -11,6 +11,8 @@ from harness.generated_programs.runner import Runner
 from harness.scene import PROJECT
 from harness.tied import tied
 
+pytestmark = pytest.mark.slow
+
 
 def check(*arguments):
     script = [sys.executable, PROJECT / "scripts/checks/generated_programs", *arguments, "--jobs=3"]

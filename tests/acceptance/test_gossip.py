@@ -39,6 +39,8 @@ def build_pages():
     return pages
 
 
+@pytest.mark.netns
+@pytest.mark.proxy
 @pytest.mark.parametrize("has_gossip", [True, False], ids=["only offers", "gossip dropped"])
 def test_crawl_survives_retries_a_pause_a_late_worker_and_a_restart(scene, has_gossip):
     machine = scene.closing.enter_context(new_namespace("gossip"))

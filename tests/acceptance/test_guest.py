@@ -17,6 +17,8 @@ from swarm.protocol.signing import parse_join_link
 from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import SAMPLES
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = ("--tasks", SAMPLES, "--p2p", "off")
 #: Stands in for ``systemctl --user``, and starts the unit's command.
 SYSTEMCTL = f"""#!{sys.executable}
@@ -91,6 +93,7 @@ def test_worker_that_refuses_crawling_offers_only_functions(scene, root, tmp_pat
     assert "--crawl off leaves this worker nothing to run" in idle.stderr
 
 
+@pytest.mark.netns
 def test_worker_as_pid_1_reaps_orphans_and_stops_on_sigterm(scene, root, tmp_path):
     (tmp_path / "orphans.py").write_text(ORPHANS)
     options = ["--tasks", str(tmp_path / "orphans.py"), "--p2p", "off", "--data", str(tmp_path / "worker")]

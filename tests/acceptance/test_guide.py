@@ -17,7 +17,7 @@ from harness.scene import PROJECT
 from harness.services.kubo import find_kubo
 from harness.tied import tied
 
-pytestmark = pytest.mark.acceptance
+pytestmark = [pytest.mark.curl, pytest.mark.hardhat, pytest.mark.kubo, pytest.mark.netns, pytest.mark.slow]
 
 PAGES = 90
 REWARD_ETH = Decimal("0.001")

@@ -12,6 +12,8 @@ from harness.lab_hosts.slurm_scenarios import check_batch_script
 from harness.package_index import write_files
 from harness.scene import until
 
+pytestmark = pytest.mark.slow
+
 #: This machine shares its own files, so calls run in place.
 HERE = "env SWARM_PROCESSES=1"
 
@@ -35,11 +37,18 @@ def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(cal
     assert re.search(r"[1-9][\d,]* calls ran here, and [1-9][\d,]* on 'env ", screen), screen
 
 
+@pytest.mark.netns
+@pytest.mark.sandbox
+@pytest.mark.sshd
 def test_hosts_without_python_bubblewrap_or_an_index_run_programs(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         check_bare_hosts(lab, tmp_path / "user")
 
 
+@pytest.mark.netns
+@pytest.mark.sandbox
+@pytest.mark.slurm
+@pytest.mark.sshd
 def test_the_guides_batch_script_uses_every_node_of_a_slurm_job(tmp_path):
     with open_lab(tmp_path / "lab") as lab:
         check_batch_script(lab, tmp_path / "user")

@@ -8,17 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from harness.input_functions import digest
+from harness.input_spread import measure
 from harness.scene import AWAIT_NOBODY, Scene, until
 from harness.services.kubo import running_kubo
 from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from harness.two_roots import second_root
-from scripts.bench.input_functions import digest
-from scripts.bench.input_spread import measure
 from swarm import Pool
 from swarm.client import Client
 from swarm.content.cid import LEAF_BYTES, build
 from swarm.errors import TaskError
 from tests.acceptance.test_backup import swarm_root
+
+pytestmark = pytest.mark.slow
 
 WORKER = ("--p2p", "off", "--tasks", digest.__module__)
 
@@ -30,11 +32,14 @@ def model(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.netns
 def test_workers_that_start_together_share_the_download(tmp_path: Path) -> None:
     assert 1 < measure(tmp_path, size_mb=25, workers=3, rate_mbit=40).copies < 2
 
 
-@pytest.mark.parametrize("store", ["kubo", "s3"])
+@pytest.mark.parametrize(
+    "store", [pytest.param("kubo", marks=pytest.mark.kubo), pytest.param("s3", marks=pytest.mark.s3)]
+)
 def test_input_survives_garbage_collection_and_is_not_in_the_store_under_its_cid(
     scene: Scene, model: Path, store: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,6 +63,7 @@ def test_input_survives_garbage_collection_and_is_not_in_the_store_under_its_cid
             assert pool.submit(digest, file).result() == digest(model)
 
 
+@pytest.mark.kubo
 def test_input_is_read_through_another_root_of_a_cluster(scene: Scene, model: Path, postgres_database: str) -> None:
     with running_kubo(scene.directory / "kubo") as kubo:
         options = ("--p2p", "off", "--ledger", postgres_database, "--ipfs", kubo.multiaddr)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 import signal
 
+import pytest
+
 from harness.scene import Scene, until
 from harness.services.redis_server import RedisServer, running_redis
 
@@ -16,6 +18,7 @@ def count_acknowledged(redis: RedisServer) -> int:
     return int(redis.client.hget("{pages}:totals", "done") or 0)
 
 
+@pytest.mark.redis
 def test_each_message_is_imported_once_despite_root_kills(scene: Scene) -> None:
     (scene.directory / "redis").mkdir()
     rng = random.Random(5)

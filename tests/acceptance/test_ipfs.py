@@ -20,6 +20,8 @@ from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.protocol.identity import write_private
 
+pytestmark = pytest.mark.kubo
+
 PAGES = 12
 
 

@@ -8,6 +8,8 @@ import threading
 import time
 from pathlib import Path
 
+import pytest
+
 from harness.exactly_once import assert_finished_once
 from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
@@ -16,6 +18,8 @@ from swarm.model import Reason, Status
 from tests.acceptance.plugins import POISON, install
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.acceptance.submitter import Submitter
+
+pytestmark = pytest.mark.slow
 
 #: Set the variable to try other kills.
 SEED = int(os.environ.get("KILLS_SEED", "1"))

@@ -1,5 +1,7 @@
 """Short versions of the scenarios in ``scripts/checks/lab``."""
 
+import pytest
+
 from harness.lab_suite.code_lab import INTERFACES
 from harness.lab_suite.faults import BrokenWorkerLab, check_bad_inputs, check_broken_worker, check_spot_checked_job
 from harness.lab_suite.faults_calls import validate_twice, work
@@ -7,6 +9,7 @@ from harness.lab_suite.sharing import open_code_lab, run_long_calls, run_models
 from harness.scene import Scene
 
 
+@pytest.mark.exhaustive
 def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):
     with Scene(tmp_path) as scene:
         lab = BrokenWorkerLab(scene)
@@ -15,6 +18,8 @@ def test_broken_worker_is_blamed_and_bad_inputs_are_not(tmp_path):
         check_spot_checked_job(lab, calls=30)
 
 
+@pytest.mark.sandbox
+@pytest.mark.exhaustive
 def test_jobs_keep_their_processes_and_stay_within_their_shares(tmp_path):
     with Scene(tmp_path) as scene:
         lab = open_code_lab(scene, owner=None)

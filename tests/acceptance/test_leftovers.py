@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
+from harness.pidfd import pidfd_open, pidfd_send_signal
 from harness.scene import PROJECT
 from harness.tied import make_run_directory, tied
 
@@ -70,6 +71,11 @@ def _wait_for_exit(process: int) -> bool:
     return bool(select.select([process], [], [], TEST_TIMEOUT_S)[0])
 
 
+@pytest.mark.exhaustive
+@pytest.mark.hardhat
+@pytest.mark.kubo
+@pytest.mark.postgres
+@pytest.mark.redis
 @pytest.mark.parametrize("services", RUNS)
 def test_killed_run_leaves_no_processes(services: str, tmp_path: Path) -> None:
     program = PREAMBLE + "if True:" + RUNS[services]
@@ -79,17 +85,18 @@ def test_killed_run_leaves_no_processes(services: str, tmp_path: Path) -> None:
         assert run.stdout is not None
         pids = [int(pid) for pid in run.stdout.readline().split()]
         assert pids, f"{services} didn't start"
-        pidfds = [os.pidfd_open(pid) for pid in pids]
+        pidfds = [pidfd_open(pid) for pid in pids]
         run.kill()
     try:
         assert [pid for pid, pidfd in zip(pids, pidfds, strict=True) if not _wait_for_exit(pidfd)] == []
     finally:
         for pidfd in pidfds:
             if not select.select([pidfd], [], [], 0)[0]:
-                signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+                pidfd_send_signal(pidfd, signal.SIGKILL)
             os.close(pidfd)
 
 
+@pytest.mark.slow
 def test_next_run_removes_directories_of_killed_runs(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     exited = subprocess.Popen(["true"])

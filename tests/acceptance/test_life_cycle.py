@@ -2,6 +2,8 @@
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 
 def test_ctrl_c_lets_calls_finish_and_clean_up(caller):
     caller.compare_source("""

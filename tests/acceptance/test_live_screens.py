@@ -12,7 +12,7 @@ from harness.preloaded import run
 from harness.scene import Scene, command, noop, until
 from harness.terminal import COLUMNS, Terminal, read_screen
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 TRAFFIC = r"[\d.]+ (bytes|kB) in, [\d.]+ (bytes|kB) out"
 ADDRESS = r"\(0x\w{4}…\w{4}\)"

@@ -13,6 +13,8 @@ from swarm.errors import SwarmError
 from swarm.local import LocalSettings, open_local
 from tests.process_state import Baseline, list_processes
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def environment(tmp_path):

@@ -21,6 +21,7 @@ def swarm(tmp_path, monkeypatch, capsys):
     return swarm
 
 
+@pytest.mark.exhaustive
 def test_retry_prints_the_command_that_fetches_the_pages(swarm):
     with open_site({}) as site:
         swarm("crawl", site.url, "--allow-private", "on")
@@ -30,6 +31,7 @@ def test_retry_prints_the_command_that_fetches_the_pages(swarm):
         assert f"to fetch the pages, run: swarm watch {task['job']}\n" in swarm("retry", reference).err
 
 
+@pytest.mark.slow
 def test_remedies_work_when_followed_literally(swarm):
     with open_site({"/": reply(b"<h1>Tea</h1>", headers={"Content-Type": "text/html"})}) as site:
         refused = swarm("crawl", site.url, "-e", "t=h2::text").err

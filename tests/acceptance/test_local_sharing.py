@@ -20,6 +20,8 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.scene import ChildProcess, Scene, command, until
 from harness.tied import tied
 
+pytestmark = pytest.mark.slow
+
 PAGES = 12
 
 

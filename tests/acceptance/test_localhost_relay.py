@@ -51,6 +51,7 @@ async def relay(port: int, seen: bytearray, client: trio.SocketStream) -> None:
         nursery.start_soon(forward, root, client)
 
 
+@pytest.mark.slow
 def test_relay_on_another_address_of_localhost_never_sees_the_api_key(scene: Scene) -> None:
     root = scene.root("--p2p", "off")
     directory = scene.directory / "alice"

@@ -2,6 +2,8 @@
 
 from urllib.parse import parse_qs
 
+import pytest
+
 from harness.scene import Scene
 from harness.sites import open_site, redirect, reply
 from swarm import crawl
@@ -10,6 +12,8 @@ from swarm.cli.commands import cli
 from swarm.client import Client
 from tests.conformance.test_generated_logins import Club
 from tests.swarm.crawler.access import login_sites
+
+pytestmark = pytest.mark.slow
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 PASSWORD = "hunter2-&-more"

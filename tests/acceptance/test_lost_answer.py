@@ -12,6 +12,7 @@ from harness.scene import Scene, noop, until
 from tests.acceptance.proxy import Proxy, Verdict
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("root_dies", [False, True], ids=["root_stays_up", "root_restarts"])
 def test_lost_grant_is_resent_without_counting_an_attempt(scene: Scene, root_dies: bool) -> None:
     root = scene.root("--host-rate", "0")

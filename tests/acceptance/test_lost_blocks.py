@@ -5,8 +5,12 @@ from __future__ import annotations
 import shutil
 from subprocess import CompletedProcess
 
+import pytest
+
 from harness.preloaded import run
 from harness.scene import Root, Scene, Worker, until
+
+pytestmark = pytest.mark.slow
 
 PAGES = 30
 

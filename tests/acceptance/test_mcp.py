@@ -34,7 +34,7 @@ from swarm.protocol.identity import is_locked
 from swarm.web.guard import Guard
 from swarm.wire import CrawlRules
 
-pytestmark = pytest.mark.xdist_group("mcp")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("mcp")]
 
 PUBLIC = "93.184.216.34"
 
@@ -48,7 +48,7 @@ def open_window(home):
 
 
 @pytest.fixture(scope="module")
-def shared_root(tmp_path_factory):
+def shared_root(tmp_path_factory, needs_netns):
     with new_namespace("mcp") as namespace, Scene(tmp_path_factory.mktemp("mcp")) as scene:
         namespace.run("ip", "address", "add", f"{PUBLIC}/32", "dev", "lo")
         limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")

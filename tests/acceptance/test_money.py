@@ -21,7 +21,7 @@ from harness.services.hardhat import Chain, Hardhat, fresh_chain
 from rendezvous.chain.rpc import open_rpc
 from tests.acceptance.test_paid import read_page
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 PASSPHRASE = f"correct horse {secrets.token_hex(8)}"
 BLOCK_MS = 200

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import pytest
+
 from harness.exactly_once import assert_finished_once
 from harness.network.faults import Network
 from harness.scene import Scene, Worker, noop, until
@@ -11,6 +13,7 @@ from harness.scene import Scene, Worker, noop, until
 TASKS = 40
 
 
+@pytest.mark.netns
 def test_tasks_complete_once_despite_partitions_and_kills(scene: Scene) -> None:
     with Network(seed=1) as network:
         network.loss, network.delay_s = 0.05, 0.05

@@ -7,9 +7,13 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene
 from harness.sites import ReceivedRequest, open_site, reply
+
+pytestmark = pytest.mark.exhaustive
 
 LOCAL = ("--allow-private", "on", "--p2p", "off")
 

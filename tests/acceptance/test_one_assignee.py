@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from harness.exactly_once import assert_finished_once
 from harness.scene import Scene, until
 from tests.acceptance.by_hand import ScriptedWorker
 from tests.acceptance.plugins import HELD, Hold, install
 
 
+@pytest.mark.slow
 def test_other_workers_claim_and_completion_fail_with_invalid_assignee(scene: Scene) -> None:
     root = scene.root("--host-rate", "0")
     alice = scene.worker(root, name="alice", env=install(scene.directory / "plugins", HELD))

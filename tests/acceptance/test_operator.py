@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Root, Scene, Worker, noop, until
 from tests.acceptance.plugins import HELD, Hold, install
+
+pytestmark = pytest.mark.slow
 
 #: Noop tasks make no requests, so the host need not exist.
 BUSY = "busy.invalid"

@@ -16,7 +16,7 @@ from tests.acceptance.test_operator import _root, _submit
 
 
 @pytest.fixture
-def kubo(tmp_path: Path) -> Iterator[Kubo]:
+def kubo(tmp_path: Path, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path / "kubo") as daemon:
         yield daemon
 

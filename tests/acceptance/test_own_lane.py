@@ -13,6 +13,8 @@ from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 
+pytestmark = pytest.mark.slow
+
 METHODS = ["fork", "spawn", "forkserver"]
 
 

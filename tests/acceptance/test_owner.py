@@ -33,7 +33,7 @@ IN_GROUP = (sys.executable, "-c", "import os, sys; os.setpgid(0, 0); os.execv(sy
 
 
 @pytest.fixture(scope="module")
-def shared_lab(tmp_path_factory):
+def shared_lab(tmp_path_factory, needs_sandbox):
     with Scene(tmp_path_factory.mktemp("owner")) as scene:
         yield CodeLab(scene, owner=None)
 
@@ -133,7 +133,12 @@ with concurrent.futures.ProcessPoolExecutor() as executor:
 
 @pytest.mark.parametrize(
     ("arguments", "min_share"),
-    [((1000, 20_000, 0, 0), 0.8), ((100, 0, 150_000, 0), 0.8), ((3, 0, 5 * MB, 0), 0), ((3, 0, 3 * MB, 1), 0)],
+    [
+        ((1000, 20_000, 0, 0), 0.8),
+        ((100, 0, 150_000, 0), 0.8),
+        pytest.param((3, 0, 5 * MB, 0), 0, marks=pytest.mark.exhaustive),
+        pytest.param((3, 0, 3 * MB, 1), 0, marks=pytest.mark.exhaustive),
+    ],
     ids=["arguments", "files", "large-files", "failures"],
 )
 def test_the_traffic_cap_holds_in_both_directions(lab, request, arguments, min_share):

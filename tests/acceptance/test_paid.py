@@ -197,6 +197,7 @@ def test_second_root_cannot_share_data_directory_or_payer_key(scene: Scene, paid
     assert alerts(root) == set()
 
 
+@pytest.mark.hardhat
 def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: Path) -> None:
     port = free_port()
     with running_hardhat(port) as node, paying_on(node, tmp_path) as paid:

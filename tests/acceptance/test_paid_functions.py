@@ -26,7 +26,7 @@ from swarm.client import Client
 from swarm.errors import TaskError
 from swarm.model import Settle
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 CALLS = 24
 
@@ -89,6 +89,7 @@ for number in (-1, -2):
 """
 
 
+@pytest.mark.sandbox
 def test_budget_covers_all_pools_of_a_program(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
@@ -183,6 +184,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.sandbox
 def test_spot_checked_job_with_sent_code_balances(scene: Scene, paid: Paid, tmp_path: Path) -> None:
     root = scene.root(*paid.options)
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0

@@ -13,6 +13,8 @@ from harness.scene import MAIN, PROJECT, Scene, command, until
 from swarm.process.extras import format_libp2p_install
 from swarm.protocol.identity import is_locked
 
+pytestmark = pytest.mark.slow
+
 
 def command_after(statement: str, program: str) -> list[str]:
     python, option, code = command(program)

@@ -12,7 +12,7 @@ from harness.preloaded import run
 from harness.scene import PROJECT, command, until
 from harness.terminal import COLUMNS, Terminal, read_screen
 
-pytestmark = pytest.mark.xdist_group("plugin_package")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("plugin_package")]
 
 PACKAGE = PROJECT / "docs" / "examples" / "page-size"
 LOCAL = ("--allow-private", "on", "--rate", "0")

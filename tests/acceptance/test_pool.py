@@ -32,7 +32,7 @@ from tests.acceptance.calls import failure, result
 
 EXAMPLE = PROJECT / "docs" / "examples" / "words.py"
 
-pytestmark = pytest.mark.xdist_group("pool")  # so that the swarm is started only once
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("pool")]
 
 
 @pytest.fixture(scope="module")
@@ -367,6 +367,7 @@ def test_caller_is_told_that_no_worker_has_the_version(pool, caplog):
     assert f"swarm-worker LINK --tasks {tasks.__name__}" in warning
 
 
+@pytest.mark.smoke
 def test_example_runs_locally(scene):
     script = start_script(scene, EXAMPLE.read_text(), "words")
     assert script.wait(TEST_TIMEOUT_S) == 0

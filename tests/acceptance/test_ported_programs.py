@@ -9,6 +9,8 @@ import pytest
 
 from swarm.functions.launchers import EXIT_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 STANDARD = "from concurrent.futures import ProcessPoolExecutor as Pool\n"
 SWARM = "from swarm import Pool\n"
 
@@ -29,7 +31,7 @@ def compare(caller, source, *arguments, flags=()):
     return outputs[1][0]
 
 
-@pytest.mark.parametrize("method", ["fork", "spawn", pytest.param("forkserver", marks=pytest.mark.long)])
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_children_start_as_multiprocessing_starts_them(caller, method):
     source = """
         import argparse, collections, dataclasses, math, multiprocessing, multiprocessing.util, os, sys, warnings
@@ -246,7 +248,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("form", ["no suffix", "dependency", "directory", "zipapp", "module", "profiler", "spawned"])
 def test_task_function_runs_however_its_program_starts(caller, form):
     folder = caller.directory / "run 12:31" / "app"

@@ -92,7 +92,7 @@ def paid(hardhat: Hardhat, scene: Scene) -> Iterator[Paid]:
 
 
 @pytest.fixture
-def swarm(scene: Scene, paid: Paid) -> Iterator[Swarm]:
+def swarm(scene: Scene, paid: Paid, needs_kubo: None) -> Iterator[Swarm]:
     pages = {f"/tea/{n}": build_page(n) for n in range(PAGES)}
     with running_kubo(scene.directory / "kubo") as kubo, open_site(pages) as site:
         options = (*paid.options, "--allow-private", "on", "--ipfs", kubo.multiaddr)
@@ -177,6 +177,7 @@ def test_restored_root_names_the_missing_payment_option(swarm: Swarm, paid: Paid
     assert max(len(line) for line in report.splitlines() if "--data" not in line) < 80
 
 
+@pytest.mark.browser
 def test_rendered_pages_without_a_voucher_are_paid_to_the_worker_that_fetched_them(swarm: Swarm, paid: Paid) -> None:
     rendering = (*LOCAL, "--render", "on", "--render-tabs", "1")
     bob = swarm.scene.worker(swarm.root, *rendering, "--max-unpaid", "8", name="bob")

@@ -8,6 +8,8 @@ import pytest
 
 from harness.package_index import write_files
 
+pytestmark = pytest.mark.slow
+
 LIBRARIES = {
     "site-packages/physics.py": """
 G = 9.81

@@ -17,6 +17,8 @@ from harness.caller import PROGRAMS, SWARM, read_files
 from harness.package_index import write_files
 from harness.scene import PROJECT, until
 
+pytestmark = pytest.mark.slow
+
 EDITED = """{report}
 import dataclasses, json, multiprocessing, os, pathlib
 import edited_module

@@ -15,6 +15,7 @@ from swarm.errors import ApiUnreachable
 from swarm.wire import NewTask
 
 
+@pytest.mark.proxy
 def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None:
     port, root_port = free_port(), free_port()
     server = f"server {{ listen 127.0.0.1:{port}; location /swarm/ {{ proxy_pass http://127.0.0.1:{root_port}/; }} }}"

@@ -6,6 +6,8 @@ import contextlib
 import threading
 from functools import partial
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, until
 from harness.sites import ReceivedRequest, open_site, reply
@@ -18,6 +20,7 @@ def page(url: str, **more: object) -> dict[str, object]:
     return {"kind": "scrape", "urls": [url], "spec": {"extract": {"title": "h1::text"}}, **more}
 
 
+@pytest.mark.slow
 def test_hanging_robots_txt_does_not_delay_other_sites(scene: Scene) -> None:
     finished = threading.Event()
 

@@ -17,6 +17,8 @@ from harness.services.hardhat import Hardhat
 from harness.services.postgres import postgres_cluster, running_standby
 from tests.acceptance.test_away import swarm_root
 
+pytestmark = pytest.mark.slow
+
 TASKS = 10
 LOCAL = ("--p2p", "off")
 
@@ -121,6 +123,7 @@ def test_paid_job_balances_after_a_copy_without_the_key_is_put_back(scene: Scene
     check_paid_job_balances(scene, paid, settle, take_copy=take_copy)
 
 
+@pytest.mark.postgres
 @pytest.mark.parametrize("settle", ["task", "channel"])
 def test_paid_job_balances_after_an_asynchronous_standby_is_promoted(scene: Scene, paid: Paid, settle: str) -> None:
     with postgres_cluster(durable=False) as primary:

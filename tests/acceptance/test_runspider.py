@@ -28,7 +28,7 @@ from harness.scene import PROJECT, ChildProcess, Root, Scene, command, until
 from harness.sites import Page, ReceivedRequest, open_site, redirect, reply
 from swarm.client import Client
 
-pytestmark = pytest.mark.xdist_group("runspider")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("runspider")]
 
 FEATURES = Path(__file__).with_name("spiders") / "features.py"
 PROXIES = FEATURES.with_name("proxies.py")

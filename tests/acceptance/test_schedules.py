@@ -5,10 +5,13 @@ from __future__ import annotations
 import csv
 import signal
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, until
 
 
+@pytest.mark.slow
 def test_scheduled_crawl_results_are_available_by_schedule_name(scene: Scene) -> None:
     root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
     scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")

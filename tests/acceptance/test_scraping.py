@@ -11,6 +11,8 @@ import pytest
 from harness.scene import Scene
 from harness.sites import ReceivedRequest, Site, open_site, reply
 
+pytestmark = pytest.mark.slow
+
 STORY = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
 TEA = f"""<!doctype html><title>Tea</title><main><h1>Sencha</h1><p>{STORY}</main><a href=/more>More</a>
 <script type="application/ld+json">{{"@type": "Product", "offers": {{"@type": "Offer", "price": 4.2}},}}</script>"""

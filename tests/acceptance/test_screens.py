@@ -14,7 +14,7 @@ from swarm.client import Client
 from swarm.wire import NewTask
 from tests.command import CommandResult
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("screens")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("screens")]
 
 LONG = "a-name-that-is-much-too-long-for-any-column-of-a-table"
 

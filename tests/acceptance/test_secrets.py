@@ -230,5 +230,6 @@ def test_a_closed_pool_lets_go_of_the_globals(caller, lab):
     caller.compare("-c", CLOSED)
 
 
+@pytest.mark.slow
 def test_a_closed_pool_lets_go_of_the_globals_on_the_own_lane(caller):
     caller.compare("-c", CLOSED, options=["--local"])

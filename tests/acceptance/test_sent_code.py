@@ -313,6 +313,7 @@ def test_a_failed_build_does_not_reveal_the_hash_of_the_owners_package(lab):
     assert digest[:16] not in repr(client.result(client.task(future.id)))
 
 
+@pytest.mark.git
 def test_planted_secrets_stay_out_of_a_bundle_and_put_names_them(lab, tmp_path):
     planted = "planted" * 8
     key = "-----BEGIN RSA " + f"PRIVATE KEY-----\n{planted}"

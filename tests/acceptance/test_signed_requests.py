@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import httpx
+import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, until
@@ -14,6 +15,7 @@ AGENT = "https://bots.example"
 GONE_WITHIN_S = 60.0
 
 
+@pytest.mark.slow
 def test_signatures_verify_until_the_worker_is_revoked(scene: Scene) -> None:
     with open_site({"/old": redirect("/new"), "/new": reply(b"<h1>Tea</h1>")}) as site:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--signature-agent", AGENT)

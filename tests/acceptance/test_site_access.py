@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from harness.scene import Scene
 from harness.sites import ReceivedRequest, certificate, open_site, redirect, reply
+
+pytestmark = pytest.mark.slow
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 

@@ -28,7 +28,7 @@ ROUNDING_S = 0.001
 
 
 @pytest.fixture
-def kubo(tmp_path: Path) -> Iterator[Kubo]:
+def kubo(tmp_path: Path, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path / "kubo") as daemon:
         yield daemon
 
@@ -112,6 +112,7 @@ def _holder(root: Root, job: str, workers: Sequence[Worker], path: str) -> Worke
     return next((worker for worker in workers if worker.address in holding and worker.process.alive), None)
 
 
+@pytest.mark.slow
 def test_huge_retry_after_pauses_only_that_worker_for_an_hour(scene: Scene) -> None:
     site = scene.site("--pages", "3")
     root = scene.root("--host-rate", "0", "--p2p", "off", "--allow-private", "on")

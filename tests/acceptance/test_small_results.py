@@ -17,7 +17,10 @@ from tests.acceptance.test_backup import swarm_root
 RECORD = b'{"result":25}\n'
 
 
-@pytest.mark.parametrize("store", ["directory", "kubo", "s3"])
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "store", ["directory", pytest.param("kubo", marks=pytest.mark.kubo), pytest.param("s3", marks=pytest.mark.s3)]
+)
 def test_result_survives_a_kill_and_garbage_collection(scene, store, monkeypatch):
     with contextlib.ExitStack() as stack:
         options = ()

@@ -12,6 +12,8 @@ import pytest
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene, until
 
+pytestmark = pytest.mark.slow
+
 SLOW_MODULES = {
     *("alembic", "boto3", "eth_account", "jinja2", "libp2p", "psycopg", "pyarrow", "pydantic", "redis", "rich"),
     *("playwright", "scrapy", "sqlalchemy", "trafilatura", "web3"),

@@ -17,6 +17,7 @@ from tests.acceptance.test_backup import swarm_root
 MB = 1_000_000
 
 
+@pytest.mark.slow
 def test_requester_at_the_limit_is_rejected_until_a_job_is_deleted(scene: Scene) -> None:
     root = scene.root("--p2p", "off")
     scene.worker(root, "--p2p", "off", "--tasks", tasks.__name__, name="worker", env={"PYTHONPATH": str(PROJECT)})

@@ -10,6 +10,8 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from swarm.process.sd_notify import notify_ready
 
+pytestmark = pytest.mark.slow
+
 
 def test_root_and_worker_notify_when_ready(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:

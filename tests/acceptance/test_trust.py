@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
@@ -12,6 +14,8 @@ from harness.scene import Root, Scene, until
 from harness.sites import open_site, reply
 from swarm.client import Client
 from swarm.wire.base import EXPOSURE_WARNING
+
+pytestmark = pytest.mark.slow
 
 LOCAL = ("--allow-private", "on")
 COOKIE = ("--cookie", "sid=secret")

@@ -35,14 +35,14 @@ WORKERS = ("alice", "bob", "carol", "dave", "erin", "frank")
 
 
 @pytest.fixture
-def own_postgres() -> Iterator[Postgres]:
+def own_postgres(needs_postgres: None) -> Iterator[Postgres]:
     """Start a dedicated cluster that the test may crash."""
     with postgres_cluster(durable=True) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def kubo(tmp_path: Path) -> Iterator[Kubo]:
+def kubo(tmp_path: Path, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path / "kubo") as daemon:
         yield daemon
 

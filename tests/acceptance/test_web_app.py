@@ -11,7 +11,7 @@ from harness.scene import PROJECT, until
 from tests.acceptance import pool_tasks
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_process_starts_a_call_and_another_collects_it(scene):
     environment = {"PYTHONPATH": str(PROJECT)}
     root = scene.root("--p2p", "off")

@@ -11,7 +11,7 @@ import pytest
 from harness.preloaded import run
 from harness.scene import Root, Scene, command, noop, until
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 
 def fill(path: Path) -> None:
@@ -29,6 +29,7 @@ def complete(root: Root, job: str) -> None:
     assert {(task["status"], task["attempts"]) for task in root.api.tasks_of(job)} == {("completed", 1)}
 
 
+@pytest.mark.netns
 def test_worker_waits_for_disk_space_at_startup_and_while_it_runs(scene: Scene) -> None:
     root = scene.root("--p2p", "off", "--host-rate", "0")
     disk = scene.directory / "disk"

@@ -15,7 +15,7 @@ from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from tests.conformance import test_repair, test_steps
 from tests.conformance.test_steps import last_job
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("archives")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("archives")]
 
 root, client, swarm, site = test_steps.root, test_steps.client, test_steps.swarm, test_steps.site
 
@@ -25,7 +25,7 @@ TITLES = ("-e", "title=h1::text")
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory):
+def kubo(tmp_path_factory, needs_kubo):
     with running_kubo(tmp_path_factory.mktemp("kubo")) as kubo:
         yield kubo
 
@@ -115,6 +115,7 @@ def test_archive_has_repaired_rows_and_keeps_the_verdict_on_a_bad_run(swarm, sit
     assert "cleared" not in parsed.err
 
 
+@pytest.mark.kubo
 def test_published_job_is_pinned_by_a_second_node_and_read_without_a_root(
     *, swarm, site, client, root, kubo, tmp_path, leave_root
 ):

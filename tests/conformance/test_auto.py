@@ -6,7 +6,7 @@ from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
 from tests.swarm.crawler.by_example.test_templates import build_blog
 
-pytestmark = pytest.mark.acceptance
+pytestmark = pytest.mark.slow
 
 root, client, swarm, site = test_steps.root, test_steps.client, test_steps.swarm, test_steps.site
 

@@ -15,7 +15,7 @@ from swarm.client import Client, Result
 from tests.conformance.cases import Case, read_cases
 from tests.conformance.raw_site import open_hosts
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("conformance")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("conformance")]
 
 CASES = read_cases()
 

@@ -31,8 +31,9 @@ from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions
 from tests.pdf_files import SCAN, build_pdf, show
+from tests.seeds import list_seeds
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("crawl-cases")]
 
 
 def html(body, *links):
@@ -507,7 +508,7 @@ URL_SHAPES = (
 )
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", list_seeds(8))
 def test_a_random_finite_site_gives_the_rows_of_a_breadth_first_search(site, crawl, seed):
     rng = random.Random(seed)
     shapes = rng.sample(URL_SHAPES, rng.randint(1, 3))
@@ -547,7 +548,12 @@ def endless_path(target):
 
 
 @pytest.mark.parametrize(
-    ("entry", "respond"), [("/?page=1", endless_pager), ("/cal?t=1700000000", endless_calendar), ("/x/", endless_path)]
+    ("entry", "respond"),
+    [
+        ("/?page=1", endless_pager),
+        pytest.param("/cal?t=1700000000", endless_calendar, marks=pytest.mark.exhaustive),
+        ("/x/", endless_path),
+    ],
 )
 def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, entry, respond):
     site.page("/", site.item("/p"), entry)

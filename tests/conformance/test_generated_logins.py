@@ -239,6 +239,7 @@ async def swarm(tmp_path):
             yield Swarm(world, parser)
 
 
+@pytest.mark.slow
 async def test_rows_are_those_of_members_or_the_report_says_otherwise(swarm):
     for seed in range(SEEDS):
         rng = random.Random(seed)
@@ -274,12 +275,14 @@ async def test_session_that_workers_cannot_use_is_a_gap_and_is_not_requested_for
     assert (outcome.prices, outcome.alarms, club.passwords) == ([], {"session_lost": 8}, 1)
 
 
+@pytest.mark.slow
 async def test_workers_send_the_user_agent_that_logged_in(swarm):
     swarm = attrs.evolve(swarm, agent=user_agent("https://bot.example/", role="root"))
     outcome = await swarm.run(Club(is_bound_to_root=True, expires_at=3))
     assert (outcome.prices, outcome.alarms) == ([MEMBER_PRICE] * 5, {})
 
 
+@pytest.mark.slow
 async def test_root_cannot_make_workers_pose_as_a_browser(swarm):
     outcome = await attrs.evolve(swarm, agent="Mozilla/5.0 (root)").run(Club(is_bound_to_root=True))
     assert outcome.alarms == {"session_lost": 5}
@@ -292,6 +295,7 @@ async def test_unverified_login_is_not_repeated_for_a_closed_page(swarm, monkeyp
     assert (outcome.alarms, club.passwords) == ({"login_required": 1, "login_unverified": 1}, 1)
 
 
+@pytest.mark.slow
 async def test_unverified_login_is_repeated_if_it_led_to_a_page_for_members(swarm):
     for password, alarms, passwords in ((PASSWORD, set(), 2), ("guess", {"login_required"}, 1)):
         club = Club(header="prices", size=2, has_orders=True, expires_at=1)
@@ -299,6 +303,7 @@ async def test_unverified_login_is_repeated_if_it_led_to_a_page_for_members(swar
         assert (outcome.alarms.keys(), club.passwords) == ({"login_unverified", *alarms}, passwords)
 
 
+@pytest.mark.slow
 async def test_pages_without_the_evidence_are_checked_less_often_but_reported_after_an_expiry(swarm):
     outcome = await swarm.run(Club(header="prices", size=40, expires_at=34))
     assert outcome.prices.count(GUEST_PRICE) == 3
@@ -306,6 +311,7 @@ async def test_pages_without_the_evidence_are_checked_less_often_but_reported_af
     assert outcome.requests < 90
 
 
+@pytest.mark.slow
 async def test_cookies_of_a_login_are_never_evicted(swarm):
     chunks = {"authC1": "x" * 4_000, "authC2": "y" * 3_300, "e": "1", "f": "1"}
     outcome = await swarm.run(Club(login_cookies=chunks))

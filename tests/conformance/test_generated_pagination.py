@@ -10,9 +10,13 @@ import random
 from contextlib import closing
 from typing import Any
 
+import pytest
+
 from harness.ledger import World
 from swarm.crawler.parsing.parser import open_parser
 from tests.conformance.paginated import API, LIST, Crawler, Reply, items, listing
+
+pytestmark = pytest.mark.exhaustive
 
 SEEDS = int(os.environ.get("PAGINATION_SEEDS", "60"))
 #: The options for each style of pagination, apart from offsets. The position in the list is always named ``at``.

@@ -12,9 +12,13 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import NamedTuple
 
+import pytest
+
 from harness.ledger import World
 from swarm.crawler.parsing.parser import open_parser
 from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
+
+pytestmark = pytest.mark.exhaustive
 
 SEEDS = int(os.environ.get("VERDICT_SEEDS", "16"))
 PRODUCT_PATHS = ("/p/{}", "/shop/tea-{}.html", "/item?id={}", "/green-tea-{}")

@@ -22,7 +22,7 @@ from swarm.wire import CrawlRules
 for module in ("kinds", "kinds_by_address"):
     import_module(f"tests.conformance.{module}")  # adds its kinds
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("kinds")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("kinds")]
 
 
 @attrs.frozen

@@ -14,10 +14,11 @@ from swarm.cli.results.export import write_job
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.outputs.target import read_target
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
+from tests.seeds import list_seeds
 
 __all__ = ["crawl", "site", "swarm"]
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("crawl-cases")]
 
 
 class Shop:
@@ -132,7 +133,7 @@ def test_archives_and_resumed_exports_report_the_same_changes(swarm, shop, tmp_p
         assert sorted((row["t"], row["_change"]) for row in rows) == [("jug 5", "unchanged"), ("tea 9", "unchanged")]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", list_seeds(2))
 def test_a_table_of_changes_always_equals_a_full_export(shop, seed):
     rng = random.Random(seed)
     for _ in range(5):

@@ -39,6 +39,7 @@ def linked(number):
     return listing(page_of(number), link(f"?page={number + 1}", number < 5))
 
 
+@pytest.mark.slow
 async def test_error_with_status_200_is_retried_and_then_fails(crawl):
     for spec, build, error in (
         (API, lambda n: items(page_of(n)), {"success": False, "code": 429, "message": "Slow down"}),
@@ -59,6 +60,7 @@ async def test_error_with_status_200_is_retried_and_then_fails(crawl):
             assert (result.numbers, result.causes) == (numbers, causes), error
 
 
+@pytest.mark.slow
 async def test_well_formed_empty_page_is_the_end(crawl):
     for end in (
         items([]),
@@ -80,12 +82,14 @@ async def test_well_formed_empty_page_is_the_end(crawl):
         assert (result.numbers, result.causes) == (ALL, set()), end
 
 
+@pytest.mark.slow
 async def test_rate_limit_with_status_400_is_not_the_end(crawl):
     site = numbered(lambda n: items(page_of(n)) if n < 3 else Reply({"error": "Rate limit exceeded"}, 400))
     result = await crawl(site, API | PAGE, "?page=1")
     assert (result.numbers, result.causes) == (ALL[:6], {"bad_run"})
 
 
+@pytest.mark.slow
 async def test_error_in_the_sites_frame_is_not_the_end_while_earlier_pages_are_served(crawl):
     for (spec, build, notice), rows in (
         ((LIST, listing, listing([], "<p>Something went wrong</p>")), ALL[:6]),
@@ -106,6 +110,7 @@ async def test_status_400_that_also_replaces_the_previous_page_is_a_block(crawl)
         assert (result.numbers, result.causes) == (ALL[:6], {"blocked", "bad_run"})
 
 
+@pytest.mark.slow
 async def test_wording_of_an_empty_page_after_a_short_one_does_not_matter(crawl):
     for text, wrap in itertools.product(
         ("Your search did not match anything. Please try again.", "No teas here, try again later", "Keine Treffer"),
@@ -145,6 +150,7 @@ async def test_hidden_link_to_another_list_is_passed_over(crawl):
         assert losses or not result.causes
 
 
+@pytest.mark.slow
 async def test_hidden_pager_of_the_list_itself_is_followed(crawl):
     for extra in ("", link("#"), link("javascript:void(0)")):
         site = numbered(
@@ -154,6 +160,7 @@ async def test_hidden_pager_of_the_list_itself_is_followed(crawl):
         assert (result.numbers, result.causes, result.losses) == (ALL, set(), set()), extra
 
 
+@pytest.mark.slow
 async def test_page_numbers_may_start_at_zero(crawl):
     for first, last, causes in ((0, 5, set()), (0, 4, {"paginated"}), (1, 5, set()), (1, 4, {"paginated"})):
 
@@ -169,6 +176,7 @@ async def test_json_of_another_shape_is_not_an_empty_page(crawl):
     assert (result.numbers, result.causes) == (ALL[:6], {"empty_page"})
 
 
+@pytest.mark.slow
 async def test_disabled_link_may_lead_past_the_end(crawl):
     for options, end in itertools.product((NEXT, PAGE), (listing([]), Reply("", 404), None)):
         last = listing(page_of(5), f"<span class=disabled>{link('?page=6')}</span>")
@@ -177,6 +185,7 @@ async def test_disabled_link_may_lead_past_the_end(crawl):
         assert (result.numbers, result.causes) == (ALL, set()), (options, end)
 
 
+@pytest.mark.slow
 async def test_disabled_button_elsewhere_does_not_excuse_an_error(crawl):
     site = numbered(lambda n: linked(n) + "<button class=next disabled></button>" if n < 3 else Reply("", 404))
     for options in (NEXT, PAGE):
@@ -193,6 +202,7 @@ async def test_errors_beside_partial_data_are_reported(crawl):
     assert (result.numbers, result.causes) == (ALL, {"partial_page"})
 
 
+@pytest.mark.slow
 async def test_declared_total_must_be_reached(crawl):
     for fields, headers in (
         ({"total": 30}, {}),
@@ -218,6 +228,7 @@ async def test_filter_may_leave_no_rows_on_the_last_page(crawl):
     assert (result.numbers, result.causes) == (ALL[:4], set())
 
 
+@pytest.mark.slow
 async def test_numbers_that_are_not_the_total_of_the_rows_are_ignored(crawl):
     for fields, each, start, numbers in (
         ({"total": 3}, "json:items", 1, ALL),  # the page size
@@ -239,6 +250,7 @@ async def test_error_after_the_declared_total_is_the_end(crawl):
     assert (result.numbers, result.causes) == (ALL, set())
 
 
+@pytest.mark.slow
 async def test_request_is_repeated_while_its_rows_are_new(crawl):
     for spec, build in (
         (API | {"next_param": {"scroll": "json:scroll"}}, lambda n: items(page_of(n), scroll="s1")),
@@ -261,6 +273,7 @@ async def test_retry_of_a_repeated_request_may_have_skipped_a_page(crawl):
     assert (result.numbers, result.causes) == (ALL[:6] + ALL[9:], {"retried_page"})
 
 
+@pytest.mark.slow
 async def test_next_page_that_does_not_advance_is_incomplete(crawl):
     def arrows(n):
         return listing(page_of(n), link(f"?page={n - 1}", n > 1) + link(f"?page={n + 1}"))
@@ -293,6 +306,7 @@ async def test_start_urls_may_be_pages_of_one_list(crawl):
     assert (sorted(result.numbers), result.causes) == (ALL, set())
 
 
+@pytest.mark.slow
 async def test_last_page_may_have_a_link_that_leads_nowhere(crawl):
     for href in ("?page=5", "#", "javascript:void(0)"):
         site = numbered(lambda n, href=href: linked(n) + link(href, n == 5))
@@ -300,6 +314,7 @@ async def test_last_page_may_have_a_link_that_leads_nowhere(crawl):
         assert (result.numbers, result.causes) == (ALL, set())
 
 
+@pytest.mark.slow
 async def test_list_may_have_only_one_page(crawl):
     for spec, page in (
         (LIST | NEXT, listing([0, 1])),
@@ -323,6 +338,7 @@ async def test_repeated_page_is_recognised_despite_a_rotating_advert(crawl):
         assert (result.numbers, result.causes) == ([0, 1, 2, 100, 3, 4, 5, 101, 6, 7, 8, 102], set())
 
 
+@pytest.mark.slow
 async def test_pinned_or_shifted_rows_are_not_a_repeated_page(crawl):
     for pages in (
         [[90, 91, 92, n] for n in range(4)],
@@ -366,6 +382,7 @@ async def test_rows_and_next_link_may_be_html_in_json(crawl):
     assert "returned JSON; select HTML in it with --each 'json:KEY css:SELECTOR'" in str(result.verdict)
 
 
+@pytest.mark.slow
 async def test_postback_sends_a_large_view_state_until_there_is_no_target(crawl):
     requests = itertools.count()
 
@@ -381,6 +398,7 @@ async def test_postback_sends_a_large_view_state_until_there_is_no_target(crawl)
     assert (result.numbers, result.causes) == (ALL[:3], {"stuck_page"})
 
 
+@pytest.mark.slow
 async def test_workers_that_report_no_progress_cause_no_false_alarm(crawl):
     for old_pages, past_end in itertools.product(({0}, {1}, {3}, {4}, {*range(9)}), (1, 5, 6)):
         site = numbered(lambda n, end=past_end: items(page_of(n if n <= 5 else end), total=15))
@@ -405,6 +423,7 @@ def with_pager(end="#"):
     return site
 
 
+@pytest.mark.slow
 async def test_link_to_a_later_page_overrules_an_apparent_end(crawl):
     moved = numbered(lambda n: linked(n).replace("class=next", "") if n > 1 else linked(n))
     for options, site, numbers, causes in (
@@ -420,6 +439,7 @@ async def test_link_to_a_later_page_overrules_an_apparent_end(crawl):
         assert (result.numbers, result.causes) == (numbers, causes), options
 
 
+@pytest.mark.slow
 async def test_other_links_on_the_last_page_are_not_a_later_page(crawl):
     for extra in (
         "<a href=?page=1>Next</a>",
@@ -432,6 +452,7 @@ async def test_other_links_on_the_last_page_are_not_a_later_page(crawl):
         assert (result.numbers, result.causes) == (ALL, set()), extra
 
 
+@pytest.mark.slow
 async def test_page_without_the_closing_tag_of_the_others_is_cut_off(crawl):
     for cut, times, numbers, causes in (
         (3, 1, ALL, set()),
@@ -454,6 +475,7 @@ async def test_closing_tag_is_optional(crawl):
         assert (result.numbers, result.causes) == (ALL, set())
 
 
+@pytest.mark.slow
 async def test_empty_page_in_the_middle_is_reported(crawl):
     def api(n):
         return items(page_of(n), next=f"?page={n + 1}" if n < 5 else None)
@@ -484,6 +506,7 @@ async def test_page_number_suggests_that_a_missing_cursor_is_mistyped(crawl):
         assert (result.numbers, result.causes) == (ALL[:3], causes), fields
 
 
+@pytest.mark.slow
 async def test_site_may_repeat_its_last_row_past_the_end(crawl):
     for rows in (ALL, ALL[:14], ALL[:13], ALL[:2]):
         result = await crawl(

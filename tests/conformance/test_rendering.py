@@ -17,7 +17,7 @@ from tests.acceptance.test_login import PASSWORD, Shop
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("rendering")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("rendering")]
 
 client, swarm, site, other_site = test_steps.client, test_steps.swarm, test_steps.site, test_steps.other_site
 
@@ -37,7 +37,7 @@ def scene(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def root(scene):
+def root(scene, needs_browser):
     root = scene.root(*WORKER, "--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
     scene.worker(root, *WORKER, "--render", "on", "--render-tabs", "1", "--deny-host", "localhost", name="alice")
     return root
@@ -126,6 +126,7 @@ def test_purpose_applies_to_what_scripts_load(swarm):
     assert "2 pages skipped" in result.err
 
 
+@pytest.mark.browser
 def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):
     site.pages["/"] = """<!doctype html><style>li { height: 900px }</style><body><script>
     const add = (n) => document.body.insertAdjacentHTML('beforeend', `<li><a href="#/item/${n}">${n}</a></li>`);

@@ -14,7 +14,7 @@ from harness.patience import TEST_TIMEOUT_S
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("repair")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("repair")]
 
 root, client, swarm, site = test_steps.root, test_steps.client, test_steps.swarm, test_steps.site
 

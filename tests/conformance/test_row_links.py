@@ -11,7 +11,7 @@ from harness.sites import head, open_site, redirect, reply
 from swarm import crawl
 from swarm.client import Client
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("row-links")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("row-links")]
 
 BINARY = {"Content-Type": "application/octet-stream"}
 

@@ -29,6 +29,7 @@ def build_shop(pages, size=10):
     return Shop(size=size, menu=[*pages], pages=PAGES | pages)
 
 
+@pytest.mark.slow
 async def test_a_response_that_replaces_many_pages_is_a_gap(crawl):
     for spec, block, code in (
         (PRICES, NOTICE, "replaced_pages"),
@@ -41,24 +42,28 @@ async def test_a_response_that_replaces_many_pages_is_a_gap(crawl):
         assert (outcome.products, outcome.alarms) == (12, {code: 18}), block
 
 
+@pytest.mark.slow
 async def test_pages_are_retried_after_a_pause_if_a_sibling_now_has_the_same_response(crawl):
     for block in (NOTICE, Reply("", 202), Reply(status=302, location="/verify"), Reply("", 406)):
         outcome = await crawl(Shop(size=16, pages=PAGES, block=block, block_after=8, is_block_permanent=False))
         assert (outcome.products, outcome.report.findings) == (16, ()), block
 
 
+@pytest.mark.slow
 async def test_pages_that_stay_replaced_fail_as_blocked(crawl):
     outcome = await crawl(Shop(size=10, block=NOTICE, block_after=8))
 
     assert (outcome.products, outcome.alarms) == (8, {"blocked": 2})
 
 
+@pytest.mark.slow
 async def test_a_notice_with_a_row_is_stopped_once_it_has_replaced_several_pages(crawl):
     outcome = await crawl(Shop(block=NOTICE, is_block_permanent=False), HEADINGS)
 
     assert (outcome.products, outcome.alarms) == (22, {"replaced_pages": 8})
 
 
+@pytest.mark.slow
 async def test_a_notice_in_the_template_is_recognised_although_its_bytes_vary(crawl):
     notice = Shop().build_page(f"<h1>Bitte warten</h1>{REQUEST_ID}")
     for spec, products, alarms in ((PRICES, 16, {}), (HEADINGS, 8, {"accepted_notices": 8})):
@@ -66,6 +71,7 @@ async def test_a_notice_in_the_template_is_recognised_although_its_bytes_vary(cr
         assert (outcome.products, outcome.alarms) == (products, alarms)
 
 
+@pytest.mark.slow
 async def test_a_job_with_a_cookie_waits_for_a_notice_but_not_for_a_login(crawl):
     request = RequestOptions(headers={"Cookie": "sid=1"})
     for block, products in ((NOTICE, 8), (Shop().build_page(f"{link_to(*'abcdefg')}{LOGIN_FORM}"), 6)):
@@ -83,6 +89,7 @@ async def test_a_page_without_rows_costs_one_request_and_is_not_retried(crawl):
     assert sum(shop.requests[path] for path in shop.products) == 21
 
 
+@pytest.mark.slow
 async def test_a_few_notices_in_a_row_are_a_gap_but_scattered_products_may_be_gone(crawl):
     sudden = await crawl(Shop(size=40, block=NOTICE, block_after=35), is_one_worker=False)
     scattered = await crawl(Shop(size=40, pages={f"/p/{n}": SOLD_OUT for n in range(0, 40, 8)}))
@@ -90,6 +97,7 @@ async def test_a_few_notices_in_a_row_are_a_gap_but_scattered_products_may_be_go
     assert (sudden.alarms, scattered.alarms) == ({"replaced_pages": 5}, {})
 
 
+@pytest.mark.slow
 async def test_aliases_of_real_pages_are_duplicates(crawl):
     def copy(number):
         return Shop().respond(f"/p/{number}")
@@ -106,6 +114,7 @@ async def test_aliases_of_real_pages_are_duplicates(crawl):
         assert (outcome.products, outcome.alarms, outcome.notes) == (10, {}, {"duplicate"})
 
 
+@pytest.mark.slow
 async def test_a_closed_or_odd_link_is_a_gap_only_among_pages_with_rows(crawl):
     for reply, code in (
         (TO_LOGIN, "login_required"),
@@ -160,6 +169,7 @@ async def test_an_empty_index_among_other_templates_is_not_a_shell(crawl):
     assert (await crawl(Shop(size=3, menu=[*pages], pages=shells))).alarms == {"script_pages": 1}
 
 
+@pytest.mark.slow
 async def test_pages_without_rows_are_reported_if_a_few_with_their_template_have_rows(crawl):
     def show(number):
         offer = f"<b class=price>{'$5.00' if number < 2 else 'five dollars'}</b>"
@@ -173,6 +183,7 @@ async def test_pages_without_rows_are_reported_if_a_few_with_their_template_have
     assert (written.alarms, written.report.find("rowless_pages").count) == ({}, 10)
 
 
+@pytest.mark.slow
 async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
     for paths, status, alarms in (
         ([f"/p/{n}" for n in range(8)], 404, {"http_4xx": 8}),
@@ -184,6 +195,7 @@ async def test_missing_pages_are_a_gap_if_they_stand_for_many_rows(crawl):
         assert outcome.alarms == alarms, (paths, status)
 
 
+@pytest.mark.slow
 async def test_paths_in_a_query_have_their_own_siblings(crawl):
     articles = {f"/index.php?title=Tea_{n}": Reply(f"<h1>Tea {n}</h1>") for n in range(10)}
     special = {f"/index.php?title=Special:Links/Tea_{n}": Reply("", 404) for n in range(10)}

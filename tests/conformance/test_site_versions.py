@@ -10,7 +10,7 @@ from tests.conformance.test_crawl_cases import crawl, html, site, swarm
 
 __all__ = ["crawl", "site", "swarm"]
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("crawl-cases")]
 
 TRANSLATION = '<link rel=alternate hreflang=de href="/?lang=de">'
 

@@ -25,7 +25,7 @@ from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.wire import CrawlRules, RequestOptions
 from tests.command import CommandResult
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("steps")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("steps")]
 
 ITEMS = [{"n": n} for n in range(7)]
 API = {"each": "json:items", "n": "json:n"}

@@ -2,6 +2,8 @@
 
 import itertools
 
+import pytest
+
 from tests.conformance.paginated import API, LIST, Reply, items, listing
 from tests.conformance.test_pagination import NEXT, PAGE, crawl, link, numbered
 
@@ -22,6 +24,7 @@ def page_of(number, rows=ROWS):
     return rows[3 * number - 3 : 3 * number]
 
 
+@pytest.mark.slow
 async def test_items_that_come_twice_do_not_count_towards_the_total(crawl):
     pages = {0: THIRTY[:10], 10: [8, 9, *THIRTY[12:20]], 20: [0, *THIRTY[21:]]}
     requests = itertools.count()
@@ -38,6 +41,7 @@ async def test_items_that_come_twice_do_not_count_towards_the_total(crawl):
         assert result.job.crawl.details == {"missing_rows": "27 of 30 rows (3 came again on a later page)"}
 
 
+@pytest.mark.slow
 async def test_total_that_falls_is_reported(crawl):
     for declare in (
         lambda total, at: {"total": total},
@@ -73,6 +77,7 @@ async def test_different_items_may_have_equal_fields(crawl):
     assert (len(result.numbers), result.causes) == (11, set())
 
 
+@pytest.mark.slow
 async def test_printed_total_must_be_reached(crawl):
     for line, causes in (
         ("Showing {} to {} of <b>1,113</b> rows", {"missing_rows"}),
@@ -88,6 +93,7 @@ async def test_printed_total_must_be_reached(crawl):
         assert (result.numbers, result.causes) == (ROWS[:9], causes), line
 
 
+@pytest.mark.slow
 async def test_number_above_a_list_that_ends_with_a_full_page_is_a_doubt(crawl):
     toolbar = "<label>Show 50</label><select><option>100 per page</select><a href=/cart>12 items</a>"
     for above, rows, options, losses in (
@@ -112,6 +118,7 @@ async def test_number_above_a_list_that_ends_with_a_full_page_is_a_doubt(crawl):
         assert (result.numbers, result.causes, result.losses) == (rows, set(), losses), above
 
 
+@pytest.mark.slow
 async def test_round_total_is_an_estimate_if_the_list_ends_with_a_short_page(crawl):
     for line, rows, causes, losses in (
         ("{}-{} of about 1,200", ROWS, set(), {"estimated_total"}),
@@ -136,6 +143,7 @@ async def test_estimated_total_can_be_ignored(crawl):
     assert (result.numbers, result.causes) == (ROWS, set())
 
 
+@pytest.mark.slow
 async def test_response_in_the_frame_of_the_list_is_its_end(crawl):
     advice = "Nothing matched your search. Please try again with other keywords."
     for spec, build, end in (
@@ -153,6 +161,7 @@ def ending_with(notice, pages):
     return numbered(lambda n: pages[n - 1] if n <= len(pages) else notice)
 
 
+@pytest.mark.slow
 async def test_failure_is_the_end_after_a_short_page_and_a_doubt_after_a_full_one(crawl):
     for notice in ({"success": False, "message": NO_MORE[1]}, {"message": NO_MORE[2]}):
         for pages, causes, losses in (
@@ -164,6 +173,7 @@ async def test_failure_is_the_end_after_a_short_page_and_a_doubt_after_a_full_on
             assert (result.numbers, result.causes, result.losses) == ([*itertools.chain(*pages)], causes, losses)
 
 
+@pytest.mark.slow
 async def test_notice_on_all_later_pages_is_the_end(crawl):
     for spec, build, notice in (
         (API, lambda rows: items(rows, code=0), items([], code=1003, msg=NO_MORE[3])),
@@ -175,6 +185,7 @@ async def test_notice_on_all_later_pages_is_the_end(crawl):
             assert (result.numbers, result.causes) == (rows, set()), notice
 
 
+@pytest.mark.slow
 async def test_notice_that_also_replaces_the_previous_page_is_a_block(crawl):
     for (spec, build, notice), rows, body in itertools.product(
         ((API, items, {"success": False, "message": "Langsamer"}), (LIST, listing, "Langsamer")),
@@ -194,6 +205,7 @@ async def test_last_link_may_lead_to_a_page_that_says_it_is_empty(crawl):
     assert (result.numbers, result.causes) == (ROWS[:6], set())
 
 
+@pytest.mark.slow
 async def test_last_link_may_lead_to_another_empty_page_only_after_a_short_one(crawl):
     for notice, (rows, causes) in itertools.product(NO_MORE[1:3], ((ROWS[:5], set()), (ROWS[:6], {"empty_page"}))):
         pages = [listing(page_of(n, rows), link(f"?page={n + 1}")) for n in (1, 2)]
@@ -207,6 +219,7 @@ async def test_rate_limit_after_a_short_page_is_not_the_end(crawl):
         assert "bad_run" in (await crawl(site, API | PAGE, "?page=1")).causes, error
 
 
+@pytest.mark.slow
 async def test_pinned_and_hidden_rows_do_not_make_the_increment_wrong(crawl):
     visible = [n for n in range(45) if n not in (3, 4, 17, 21, 22, 23, 38)]
     for spec, build in (
@@ -221,12 +234,14 @@ async def test_pinned_and_hidden_rows_do_not_make_the_increment_wrong(crawl):
         assert result.causes == set(), result.numbers
 
 
+@pytest.mark.slow
 async def test_increment_that_skips_or_repeats_rows_is_reported(crawl):
     for size, count, fields in ((5, 30, {"limit": 10}), (8, 15, {}), (8, 18, {}), (8, 60, {}), (20, 45, {})):
         site = by_offset(lambda at, size=size, count=count, f=fields: items(range(count)[at : at + size], **f))
         assert (await crawl(site, API | OFFSET)).causes == {"wrong_increment"}, (size, count)
 
 
+@pytest.mark.slow
 async def test_endless_next_link_is_left_after_a_few_empty_pages(crawl):
     for rows, causes in ((ROWS, set()), (ROWS[:9], {"blank_page", "empty_page"})):
         site = numbered(lambda n, rows=rows: listing(page_of(n, rows), f"Page {n}" + link(f"?page={n + 1}")))
@@ -235,6 +250,7 @@ async def test_endless_next_link_is_left_after_a_few_empty_pages(crawl):
         assert result.job.total <= 7
 
 
+@pytest.mark.slow
 async def test_rows_may_follow_empty_days_and_filtered_pages(crawl):
     rows = {1: [0, 1, 2], 2: [3], 8: [4]}
     for name, extra in (("day", lambda n: ""), ("page", lambda n: f"<p>Sold: {'abcdefgh'[n - 1]}</p>")):

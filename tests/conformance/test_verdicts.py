@@ -30,7 +30,7 @@ from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fi
 
 # ruff: noqa: F811 -- the fixtures are imported
 
-pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("verdicts")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("verdicts")]
 
 PATHS = [f"/{number}" for number in range(1, 7)]
 SITE = {path: f"<h1>Tea {path}</h1>" for path in PATHS}

@@ -73,6 +73,7 @@ def live_api(tmp_path: Path) -> Iterator[LiveApi]:
     thread.join(TEST_TIMEOUT_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subjects", ["tasks,results", "jobs,schedules,queue,health,swarm", "workers,rules"])
 def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str) -> None:
     tags = [option for subject in subjects.split(",") for option in ("--include-tag", subject)]

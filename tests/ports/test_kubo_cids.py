@@ -37,7 +37,7 @@ SIZES = [
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
+def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path_factory.mktemp("kubo")) as daemon:
         yield daemon
 
@@ -154,6 +154,7 @@ def test_concurrent_uploaders_do_not_mix_blocks(kubo: Kubo) -> None:
             future.result()
 
 
+@pytest.mark.kubo
 def test_protected_kubo_requires_api_key(tmp_path: Path) -> None:
     rights = '{"worker":{"AuthSecret":"bearer:secret","AllowedPaths":["/api/v0/block","/api/v0/id"]}}'
     with running_kubo(tmp_path / "kubo", configuration={"API.Authorizations": rights}, secret="secret") as daemon:

@@ -40,14 +40,14 @@ from swarm.storage.packs import PackDirectory, Packs, Span
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.rendezvous.store.test_cleanup import delete, run_job, wait_for
 
-pytestmark = pytest.mark.xdist_group("seaweedfs")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("seaweedfs")]
 
 #: Opens a store on the test's index, with its own connections, as another process would.
 Connect = Callable[..., FileStore]
 
 
 @pytest.fixture(scope="module")
-def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+def s3_port(tmp_path_factory: pytest.TempPathFactory, needs_s3: None) -> Iterator[int]:
     with running_seaweedfs(tmp_path_factory.mktemp("s3")) as port:
         yield port
 
@@ -59,7 +59,7 @@ def url(s3_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return f"s3://{BUCKET}/{tmp_path.name}"
 
 
-@pytest.fixture(params=["directory", "s3"])
+@pytest.fixture(params=["directory", pytest.param("s3", marks=[pytest.mark.s3, pytest.mark.postgres])])
 def packs(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Packs]:
     if request.param == "directory":
         BlockStore(tmp_path, max_bytes=None).close()
@@ -248,7 +248,7 @@ async def test_deleting_a_job_frees_its_space_in_the_bucket(
         assert sum(size_bytes for _, size_bytes in bucket.scan()) < 1000
 
 
-@pytest.mark.acceptance
+@pytest.mark.slow
 def test_two_roots_crawl_into_one_bucket(url: str, postgres_database: str, tmp_path: Path) -> None:
     links = "".join(f'<a href="/{number}">page</a>' for number in range(20))
     pages = {

@@ -45,7 +45,7 @@ class Backend:
 
 
 @pytest.fixture(scope="module")
-def redis_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def redis_server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as server:
         yield server
 
@@ -56,7 +56,9 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
         yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{LEASE_S}s")
 
 
-@pytest.fixture(params=["memory", "redis", "root"])
+@pytest.fixture(
+    params=["memory", pytest.param("redis", marks=pytest.mark.redis), pytest.param("root", marks=pytest.mark.slow)]
+)
 def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Backend]:
     kind = f"kind{next(_numbers)}"
     opened: list[Queue] = []
@@ -313,6 +315,7 @@ def test_invalid_location_is_rejected() -> None:
             open_queue(location)
 
 
+@pytest.mark.slow
 def test_consumer_at_lease_limit_can_pop_after_leases_expire(
     root: Root, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

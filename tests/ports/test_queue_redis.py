@@ -31,7 +31,7 @@ _numbers = itertools.count(1)
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as opened:
         yield opened
 
@@ -208,6 +208,7 @@ def test_missing_redis_package_gives_install_hint(monkeypatch: pytest.MonkeyPatc
     assert excinfo.value.hint == install_hint("redis")
 
 
+@pytest.mark.redis
 def test_queue_recovers_after_redis_restart(tmp_path: Path) -> None:
     with running_redis(tmp_path) as server, open_test_queue(server, "pages") as queue:
         queue.push("https://site.test/before")
@@ -336,6 +337,7 @@ def test_unencoded_password_gets_a_hint_and_stays_hidden(password: str) -> None:
     assert "hunter2" not in "".join(traceback.format_exception(excinfo.value))
 
 
+@pytest.mark.redis
 def test_queue_connects_by_socket_and_with_a_private_ca(tmp_path: Path) -> None:
     certificate(tmp_path, "127.0.0.1")
     pem, port = str(tmp_path / "certificate.pem"), free_port()

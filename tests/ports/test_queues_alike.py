@@ -23,7 +23,7 @@ steps = st.lists(st.one_of(push, pop, pop, end), max_size=60)
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as opened:
         yield opened
 

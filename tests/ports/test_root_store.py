@@ -50,12 +50,12 @@ class Backend:
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
+def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path_factory.mktemp("kubo")) as daemon:
         yield daemon
 
 
-@pytest_asyncio.fixture(params=["directory", "kubo"])
+@pytest_asyncio.fixture(params=["directory", pytest.param("kubo", marks=pytest.mark.kubo)])
 async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Backend]:
     clock = Clock()
     if request.param == "directory":
@@ -258,6 +258,7 @@ async def test_blocks_survive_kubo_gc(kubo: Kubo, tmp_path: Path) -> None:
         await store.collect([], min_age_s=0)
 
 
+@pytest.mark.kubo
 async def test_store_recovers_after_kubo_outage(tmp_path: Path) -> None:
     with running_kubo(
         tmp_path / "kubo", configuration={"Addresses.API": f'"/ip4/127.0.0.1/tcp/{free_port()}"'}

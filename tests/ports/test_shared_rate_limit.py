@@ -22,7 +22,7 @@ CLOCK_TOKENS = 1e-3
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as opened:
         yield opened
 

@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import rendezvous  # noqa: F401 - it installs the root's aliases
 from scripts.dev.api_snapshot import PACKAGES, PROJECT
 from swarm._compat.importer import MOVED
@@ -27,6 +29,7 @@ PLANTED_IMPORTS = {
 }
 
 
+@pytest.mark.slow
 def test_imports_across_the_crawler_boundary_break_a_contract(tmp_path):
     for package in PACKAGES:
         shutil.copytree(PROJECT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))
@@ -54,6 +57,7 @@ def read_exports(file):
     return None
 
 
+@pytest.mark.slow
 def test_new_modules_export_only_documented_names():
     entries = {entry for release in RELEASES for entry in read_snapshot(release, "python") if ":" not in entry}
     released = {MOVED.get(module, module) for module in entries}
@@ -68,3 +72,9 @@ def test_new_modules_export_only_documented_names():
                 undocumented[module] = exports
 
     assert undocumented == {}, "give each new module `__all__: list[str] = []`"
+
+
+def test_the_harness_imports_neither_tests_nor_scripts():
+    statement = re.compile(r"^\s*(from|import) (scripts|tests)\b", re.MULTILINE)
+
+    assert [file for file in (PROJECT / "harness").rglob("*.py") if statement.search(file.read_text())] == []

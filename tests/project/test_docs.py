@@ -73,6 +73,7 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
     assert [target for target in find_links(page) if not resolves(target, base=page)] == []
 
 
+@pytest.mark.slow
 def test_pages_cited_in_the_source_exist() -> None:
     citations = find_citations()
 

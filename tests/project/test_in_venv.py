@@ -57,6 +57,7 @@ def test_scripts_are_discovered() -> None:
     } < set(SCRIPTS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_missing_environment_prints_setup_hint(script: str, tmp_path: Path) -> None:
     result = run_help(script, tmp_path)
@@ -102,6 +103,7 @@ def test_restart_marker_is_not_passed_to_children(tmp_path: Path) -> None:
     assert result.stdout == "['SWARM_VENV']\n", result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_script_restarts_in_inactive_environment(script: str, tmp_path: Path) -> None:
     (tmp_path / "bin").mkdir()
@@ -112,12 +114,14 @@ def test_script_restarts_in_inactive_environment(script: str, tmp_path: Path) ->
     assert (result.returncode, result.stdout) == (0, f"{ROOT / script} --help\n"), result.stderr
 
 
+@pytest.mark.slow
 def test_restarted_script_runs() -> None:
     result = run_help("scripts/checks/simulate", sys.prefix)
     assert result.returncode == 0, result.stderr
     assert result.stdout.startswith("usage: ")
 
 
+@pytest.mark.slow
 def test_every_script_prints_its_help() -> None:
     command = [sys.executable, "-I", "-c", RUN_ALL, str(ROOT), *SCRIPTS]
     result = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)

@@ -70,6 +70,7 @@ def test_lock_contains_transitive_dependencies(lock: str) -> None:
     assert missing == []
 
 
+@pytest.mark.slow
 def test_installed_versions_match_lock() -> None:
     installed = {
         name: version(name)

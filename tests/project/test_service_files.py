@@ -27,6 +27,7 @@ def read_directive(unit: str, key: str) -> list[str]:
     return [line.partition("=")[2] for line in content if line.startswith(f"{key}=")]
 
 
+@pytest.mark.systemd
 def test_systemd_accepts_units(tmp_path: Path) -> None:
     units = [*(DEPLOY / "systemd").iterdir()]
     for unit in units:
@@ -53,12 +54,14 @@ def list_lifted_restrictions(drop_in_name: str, directory: Path) -> set[str]:
     return before - list_restrictions()
 
 
+@pytest.mark.systemd
 def test_functions_drop_in_allows_devices_and_executable_memory(tmp_path: Path) -> None:
     lifted = list_lifted_restrictions("swarm-worker-functions.conf", tmp_path)
 
     assert lifted == {"MemoryDenyWriteExecute", "PrivateDevices", "ProtectClock"}
 
 
+@pytest.mark.systemd
 def test_render_drop_in_lifts_only_the_restrictions_that_chromium_needs(tmp_path: Path) -> None:
     assert list_lifted_restrictions("swarm-worker-render.conf", tmp_path) == {
         "MemoryDenyWriteExecute",

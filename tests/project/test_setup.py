@@ -57,6 +57,7 @@ def run(venv: Path, command: str = "setup", **variables: str) -> subprocess.Comp
     return subprocess.run(arguments, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 def test_concurrent_setups_install_once_and_the_others_are_silent(venv: Path) -> None:
     with ThreadPoolExecutor() as threads:
         results = list(threads.map(run, [venv] * 3))
@@ -67,6 +68,7 @@ def test_concurrent_setups_install_once_and_the_others_are_silent(venv: Path) ->
     assert "-m compileall -q swarm rendezvous\n" in (venv / "calls").read_text()
 
 
+@pytest.mark.slow
 def test_setup_installs_again_only_if_something_is_missing(venv: Path) -> None:
     run(venv, "setup demo")
     assert run(venv, "setup worker").stderr == ""
@@ -108,6 +110,7 @@ def test_downloaded_pip_must_match_the_lock(venv: Path) -> None:
     assert "does not match its hash" in result.stderr
 
 
+@pytest.mark.slow
 def test_kubo_in_the_cache_is_used_unless_its_installation_was_interrupted(venv: Path) -> None:
     ipfs = add_to_cache(venv, "kubo/bin/ipfs", "kubo", "0.40.1")
     assert run(venv, "dev/kubo").stdout == f"{ipfs}\n"

@@ -34,6 +34,7 @@ def count_options(text: str) -> int:
     return len(re.findall(r"^  -(?!h,)\S", text, re.MULTILINE))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_short_help_has_examples_and_a_dozen_options_and_long_help_has_all(program: str) -> None:
     def show(*arguments: str) -> str:

@@ -9,6 +9,8 @@ import zipfile
 from importlib.metadata import EntryPoint
 from pathlib import Path
 
+import pytest
+
 from rendezvous.api.wheel import load_wheel
 
 ROOT = Path(__file__).parents[2]
@@ -19,6 +21,7 @@ def list_files(wheel: zipfile.ZipFile) -> list[str]:
     return sorted(name.rpartition(".dist-info/")[2] for name in wheel.namelist())
 
 
+@pytest.mark.slow
 def test_wheel_contains_all_commands_and_package_files(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True)

@@ -28,7 +28,7 @@ PORT = 8765
 
 
 @pytest.fixture
-def host() -> Iterator[Host]:
+def host(needs_netns: None) -> Iterator[Host]:
     """Run the test on a machine with public IPv4 and IPv6 addresses."""
     with new_internet() as internet:
         machine = internet.add_host("server", ipv6=True)

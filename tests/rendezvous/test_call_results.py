@@ -92,7 +92,8 @@ def test_failed_call_makes_the_job_and_its_archive_incomplete(finish: Finish, sw
     assert "Incomplete" in archived.err
 
 
-@pytest.mark.parametrize("is_postgres", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.slow
+@pytest.mark.parametrize("is_postgres", [False, pytest.param(True, marks=pytest.mark.postgres)])
 def test_table_has_one_row_for_each_call(
     finish: Finish, swarm: Swarm, request: pytest.FixtureRequest, is_postgres: bool
 ) -> None:

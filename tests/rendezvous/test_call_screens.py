@@ -13,6 +13,8 @@ from swarm.wire import encode
 from swarm.wire.workers import FUNCTION_FAILS
 from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
 
+pytestmark = pytest.mark.slow
+
 SWARM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 ROOT = (sys.executable, "-c", "from rendezvous.cli import main; main()")
 

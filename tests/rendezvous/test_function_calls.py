@@ -5,6 +5,7 @@ import json
 from functools import partial
 
 import msgspec
+import pytest
 import trio
 
 from harness.api import running_api
@@ -18,6 +19,8 @@ from swarm.wire import NewTask
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
+
+pytestmark = pytest.mark.slow
 
 
 def build_call(name, *args, number=0, retries_errors=False, **fields):

@@ -23,6 +23,7 @@ asyncio.run(get(sys.argv[1]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_trusted", "expected"), [(True, "pong"), (False, "CERTIFICATE_VERIFY_FAILED")])
 def test_https_is_verified_against_the_configured_bundle(tmp_path, is_trusted, expected):
     tls, _ = certificate(tmp_path, "127.0.0.1")

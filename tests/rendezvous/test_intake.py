@@ -34,7 +34,7 @@ _numbers = itertools.count(1)
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as opened:
         yield opened
 
@@ -128,6 +128,7 @@ async def test_invalid_messages_become_dead_letters(
         await until(lambda: outcome_counts(stage) == {"created": 1, "dead": float(len(bad))}, "the counts")
 
 
+@pytest.mark.redis
 async def test_redis_crash_before_acknowledgement_creates_no_duplicates(tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with running_redis(tmp_path / "redis") as dedicated:

@@ -7,6 +7,7 @@ import os
 import random
 from pathlib import Path
 
+import pytest
 import trio
 
 from harness.api import running_api
@@ -57,6 +58,7 @@ def check_export(client: Client, result: Result, directory: Path) -> None:
         assert item["$file"] == {"name": name, "cid": build(data).root, "size_bytes": len(data)}
 
 
+@pytest.mark.slow
 async def test_directory_goes_in_and_files_come_back(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()

@@ -118,6 +118,7 @@ async def test_root_keeps_existing_login_and_prints_hint(tmp_path: Path) -> None
     assert json.loads(profile.read_text())["key"] == "another"
 
 
+@pytest.mark.slow
 async def test_root_prints_login_hint_after_its_url_changes(tmp_path: Path) -> None:
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off")
     async with root(tmp_path, *options) as running:
@@ -159,6 +160,7 @@ async def test_shutdown_disconnects_from_hung_database(
     assert "Traceback" not in output
 
 
+@pytest.mark.slow
 async def test_root_publishes_peer_addresses_and_reuses_port(tmp_path: Path) -> None:
     bind = f"127.0.0.1:{free_port()}"
     addresses = []
@@ -178,6 +180,7 @@ async def test_root_publishes_peer_addresses_and_reuses_port(tmp_path: Path) -> 
     assert "Traceback" not in running.log.read_text()
 
 
+@pytest.mark.slow
 async def test_port_zero_is_replaced_by_actual_port(tmp_path: Path) -> None:
     options = ("--bind", "127.0.0.1:0", "--p2p-listen", "/ip4/127.0.0.1/tcp/0", "--mdns", "off")
     async with root(tmp_path, *options) as running:
@@ -197,6 +200,7 @@ async def test_port_zero_is_replaced_by_actual_port(tmp_path: Path) -> None:
         assert not re.search(r"(:|/tcp/)0\b", address), address
 
 
+@pytest.mark.slow
 async def test_invite_requires_the_roots_ledger(tmp_path: Path) -> None:
     elsewhere, data = str(tmp_path / "elsewhere.sqlite"), str(tmp_path / "data")
     async with root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", elsewhere):
@@ -214,6 +218,7 @@ async def test_a_second_root_on_the_same_directory_is_refused(tmp_path: Path) ->
     assert "Traceback" not in second.err
 
 
+@pytest.mark.slow
 async def test_port_in_use_error_has_hint(tmp_path: Path) -> None:
     port = free_port()
     async with root(tmp_path, "--bind", f"127.0.0.1:{port}", "--p2p", "off"):
@@ -264,6 +269,7 @@ def certificate(directory: Path) -> tuple[Path, Path]:
     return cert_file, key_file
 
 
+@pytest.mark.slow
 async def test_root_serves_tls_and_loads_a_renewed_certificate(tmp_path: Path) -> None:
     cert, key = certificate(tmp_path)
     bind = f"127.0.0.1:{free_port()}"
@@ -289,6 +295,7 @@ async def test_root_serves_tls_and_loads_a_renewed_certificate(tmp_path: Path) -
         await check_health(ssl.create_default_context(cafile=new_cert))
 
 
+@pytest.mark.slow
 async def test_root_with_its_own_certificate_gives_out_its_key_id(tmp_path: Path) -> None:
     bind = f"127.0.0.1:{free_port()}"
     async with root(tmp_path, "--bind", bind, "--p2p", "off", "--tls") as running:
@@ -369,6 +376,7 @@ async def test_existing_profile_is_not_overwritten(tmp_path: Path) -> None:
         assert profile.read_text() == "mine"
 
 
+@pytest.mark.slow
 async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     async with (
@@ -452,6 +460,7 @@ async def test_init_is_idempotent_and_fails_if_key_is_lost(tmp_path: Path) -> No
     assert "swarm.key" in lost.err
 
 
+@pytest.mark.slow
 def test_help_imports_nothing_slow() -> None:
     program = (
         "import sys; from rendezvous.cli import main; sys.argv = ['swarm-root', 'run', '--help']\n"
@@ -463,6 +472,7 @@ def test_help_imports_nothing_slow() -> None:
     assert result.stderr.strip() == "set()"
 
 
+@pytest.mark.slow
 async def test_metrics_bind_option(tmp_path: Path) -> None:
     port = free_port()
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--metrics-bind", f"127.0.0.1:{port}")

@@ -88,6 +88,7 @@ async def test_links_of_a_task_without_urls_are_ignored(tmp_path: Path) -> None:
         assert (response["outcomes"][0]["status"], response.get("grants", [])) == ("completed", [])
 
 
+@pytest.mark.slow
 async def test_tasks_without_urls_are_executed_and_read(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.001) as api:
 

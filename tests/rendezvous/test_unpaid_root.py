@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import aiohttp
+import pytest
 from aiohttp.test_utils import TestServer
 
 from harness.ledger import ALICE, CID, NOOP, new_task
@@ -43,6 +44,7 @@ async def exercise_root(data: Path) -> None:
                     assert response.status == 200, await response.text()
 
 
+@pytest.mark.slow
 def test_unpaid_root_does_not_import_payment_modules(tmp_path: Path) -> None:
     program = (
         "import asyncio, pathlib, sys; from tests.rendezvous.test_unpaid_root import exercise_root\n"

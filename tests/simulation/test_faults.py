@@ -8,11 +8,16 @@ from harness.simulation.lab import open_lab
 from harness.simulation.scenarios import new_database
 from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
 
+pytestmark = pytest.mark.slow
+
 DEFAULT = {"max_attempts": 3, "spec": {}}
 TWO_ATTEMPTS = {"max_attempts": 2, "spec": {"retries_errors": True}}
 DROP_IN = {"max_attempts": 3, "spec": {"confirms_errors": True}}
-SETTINGS = {"default": DEFAULT, "two attempts": TWO_ATTEMPTS, "drop-in": DROP_IN}
-all_settings = pytest.mark.parametrize("options", SETTINGS.values(), ids=SETTINGS)
+all_settings = pytest.mark.parametrize(
+    "options",
+    [DEFAULT, pytest.param(TWO_ATTEMPTS, marks=pytest.mark.exhaustive), DROP_IN],
+    ids=["default", "two attempts", "drop-in"],
+)
 
 
 @pytest.fixture

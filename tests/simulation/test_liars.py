@@ -6,6 +6,8 @@ import pytest
 
 from harness.simulation.liars import Swarm
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("settle", ["task", "channel"])
 def test_only_worker_that_fabricates_rows_is_banned_and_unpaid(settle: str) -> None:

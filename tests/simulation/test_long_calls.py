@@ -8,6 +8,9 @@ import pytest
 from harness.simulation.lab import open_lab
 from harness.simulation.scenarios import new_database
 from swarm.model import Transition
+from tests.seeds import list_seeds
+
+pytestmark = pytest.mark.slow
 
 CALL_S = 600.0
 
@@ -68,7 +71,7 @@ def test_result_of_a_call_that_has_moved_is_refused(database):
         assert (lab.completed, count_runs(lab)) == (1, 2)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", list_seeds(3))
 def test_call_runs_again_only_after_it_has_moved(database, seed):
     rng = random.Random(seed)
     with open_lab(database, workers=2, processes=2, seed=seed) as lab:

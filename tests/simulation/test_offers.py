@@ -48,6 +48,7 @@ def count_gossiped(fleet):
     return sum(worker.state.network.arrivals.by_gossip for worker in fleet.workers.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outside_mesh", [0, 1, 3])
 def test_idle_workers_share_a_site_equally_without_refused_claims(fleet, outside_mesh):
     restart(fleet, list(fleet.workers.values())[:outside_mesh], receives_gossip=False)
@@ -60,6 +61,7 @@ def test_idle_workers_share_a_site_equally_without_refused_claims(fleet, outside
     assert fleet.root.counts["claims"] <= 30
 
 
+@pytest.mark.slow
 def test_workers_do_not_pair_up_with_sites(fleet):
     jobs = []
     for host in HOSTS[:3]:
@@ -70,6 +72,7 @@ def test_workers_do_not_pair_up_with_sites(fleet):
     assert all(min(count_shares(fleet, tasks)) >= 6 for tasks in jobs)
 
 
+@pytest.mark.slow
 def test_older_worker_gets_its_share_and_claims_no_offer_to_another(fleet):
     alice, *_ = fleet.workers.values()
     restart(fleet, [alice], hello=msgspec.structs.replace(alice.hello, version="0.5.0"))
@@ -88,6 +91,7 @@ def test_older_worker_gets_its_share_and_claims_no_offer_to_another(fleet):
     assert fleet.root.counts["claims"] <= 30
 
 
+@pytest.mark.slow
 def test_worker_that_cannot_run_the_pages_does_not_hold_them_up(fleet):
     alice, *_ = fleet.workers.values()
     restart(fleet, [alice], hello=msgspec.structs.replace(alice.hello, kinds={"noop": "1"}))
@@ -128,6 +132,7 @@ def test_offers_follow_the_order_of_grants(fleet):
     assert len(fleet.waits_s(urgent)) == 2
 
 
+@pytest.mark.slow
 def test_gossip_alone_finishes_paused_delayed_and_waiting_tasks(fleet):
     alice, *_ = fleet.workers.values()
     restart(fleet, fleet.workers.values(), want_limit=0)
@@ -148,6 +153,7 @@ def test_gossip_alone_finishes_paused_delayed_and_waiting_tasks(fleet):
     assert count_shares(fleet, needs_gpu) == [10, 0, 0]
 
 
+@pytest.mark.slow
 def test_busy_swarm_collects_offers_without_slowing_any_site(fleet):
     fleet.root.apply(SetHostPace(host=HOST, rate_per_s=1.0, burst=1.0))
     tasks = fleet.submit([HOST] * 12 + HOSTS[1:] * 17)

@@ -23,6 +23,7 @@ def finish(fleet: Fleet, tasks: int) -> None:
     assert fleet.completed == tasks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", [False, True])
 def test_results_survive_root_outage_without_refetching(tmp_path: Path, restarted: bool) -> None:
     site = SimulatedSite(name="site.test", latency_s=LATENCY_S)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from harness.simulation.fleet import open_fleet
 from harness.simulation.scenarios import (
     NO_RATE_LIMIT,
@@ -22,6 +24,7 @@ from swarm.wire import Requires
 SITE = SimulatedSite(name="site.test", latency_s=0.2)
 
 
+@pytest.mark.exhaustive
 def test_bulk_backlog_does_not_delay_interactive_tier(tmp_path: Path) -> None:
     options = {"interactive": 60, "workers": 4}
     empty = measure_tier_waits(new_database(tmp_path / "empty.sqlite"), bulk=0, **options)
@@ -31,6 +34,7 @@ def test_bulk_backlog_does_not_delay_interactive_tier(tmp_path: Path) -> None:
     assert full.p95_s <= 2 * empty.p95_s
 
 
+@pytest.mark.exhaustive
 def test_lowest_priority_task_does_not_starve(tmp_path: Path) -> None:
     site = SimulatedSite(name="site.test", latency_s=20.0)
     settings = LedgerSettings(host_rate_per_s=0.0)
@@ -45,6 +49,7 @@ def test_lowest_priority_task_does_not_starve(tmp_path: Path) -> None:
     assert ages_s < wait_s < 1.1 * ages_s * 4 / 3  # the backlog that built up while it aged runs first
 
 
+@pytest.mark.exhaustive
 def test_liar_does_not_slow_honest_workers(tmp_path: Path) -> None:
     options = {"seconds": 400.0, "hosts": 2, "workers": 4}
     alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **options)
@@ -55,6 +60,7 @@ def test_liar_does_not_slow_honest_workers(tmp_path: Path) -> None:
         assert with_liar >= 0.95 * alone
 
 
+@pytest.mark.exhaustive
 def test_failing_host_stays_rate_limited_and_does_not_slow_others(tmp_path: Path) -> None:
     control = run_storm(new_database(tmp_path / "calm.sqlite"), broken=False, seconds=60.0)
     storm = run_storm(new_database(tmp_path / "storm.sqlite"), broken=True, seconds=60.0)
@@ -66,6 +72,7 @@ def test_failing_host_stays_rate_limited_and_does_not_slow_others(tmp_path: Path
         assert result.others >= 0.9 * control.others
 
 
+@pytest.mark.slow
 def test_few_idle_workers_claim_each_task(tmp_path: Path) -> None:
     contention = measure_contention(new_database(tmp_path / "ledger.sqlite"), tasks=10)
     assert 0.0 < contention.claims <= 2.5
@@ -82,6 +89,7 @@ def test_batch_is_spread_across_idle_workers(tmp_path: Path) -> None:
     assert len({view.instance for view in views}) == 6
 
 
+@pytest.mark.slow
 def test_idle_workers_stay_live_with_few_commits(tmp_path: Path) -> None:
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [SITE], NO_RATE_LIMIT, workers=60, slots=8) as fleet:
         fleet.run(30.0)

@@ -6,6 +6,8 @@ from harness.simulation.lab import open_lab
 from harness.simulation.scenarios import new_database
 from rendezvous.ledger.core_limits import SetCoreLimit
 
+pytestmark = pytest.mark.slow
+
 HALVES = {"alice": 0.5, "bob": 0.5}
 
 
@@ -33,7 +35,12 @@ def test_new_job_does_not_wait_for_a_backlog(lab, job):
 
 @pytest.mark.parametrize(
     ("workers", "processes", "alice_s", "bob_s"),
-    [(2, 2, 1.0, 1.0), (1, 2, 0.1, 1.0), (1, 1, 10.0, 1.0), (3, 1, 2.0, 20.0)],
+    [
+        pytest.param(2, 2, 1.0, 1.0, marks=pytest.mark.exhaustive),
+        (1, 2, 0.1, 1.0),
+        (1, 1, 10.0, 1.0),
+        pytest.param(3, 1, 2.0, 20.0, marks=pytest.mark.exhaustive),
+    ],
 )
 def test_requesters_get_equal_time_however_long_their_calls_are(database, workers, processes, alice_s, bob_s):
     window_s = 12 * max(alice_s, bob_s, 2.0)
@@ -122,7 +129,8 @@ def test_shares_survive_a_restart_of_the_root_and_the_loss_of_a_worker(lab):
 
 
 @pytest.mark.parametrize(
-    ("workers", "processes", "jobs"), [(1, 3, "a/1 b/1"), (3, 1, "a/1 b/1 c/1 d/1"), (1, 3, "a/1 a/2 a/3 b/1")]
+    ("workers", "processes", "jobs"),
+    [pytest.param(1, 3, "a/1 b/1", marks=pytest.mark.exhaustive), (3, 1, "a/1 b/1 c/1 d/1"), (1, 3, "a/1 a/2 a/3 b/1")],
 )
 def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, processes, jobs):
     alone_s = 3.0 + 150 * 0.2 / 3
@@ -136,7 +144,9 @@ def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, p
         assert sum(worker.starts for worker in lab.workers.values()) <= 4 * len(calls)
 
 
-@pytest.mark.parametrize(("workers", "processes", "share"), [(1, 8, 4), (2, 4, 4), (1, 3, 2)])
+@pytest.mark.parametrize(
+    ("workers", "processes", "share"), [(1, 8, 4), pytest.param(2, 4, 4, marks=pytest.mark.exhaustive), (1, 3, 2)]
+)
 def test_quick_calls_do_not_let_long_ones_exceed_the_share(database, workers, processes, share):
     with open_lab(database, workers=workers, processes=processes) as lab:
         lab.call("alice/1", [1.0] * 300)

@@ -14,6 +14,8 @@ from harness.simulation.simulation import Simulation, Size
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
@@ -52,6 +54,7 @@ def test_every_task_finishes_with_two_roots_or_assign_mode(
     assert not run.checker.unfinished
 
 
+@pytest.mark.exhaustive
 def test_explicit_size_is_respected(template: Path, tmp_path: Path) -> None:
     run = simulate(0, template, tmp_path, size=Size(workers=30, tasks=200))
     assert len(run.workers) == 30
@@ -59,6 +62,7 @@ def test_explicit_size_is_respected(template: Path, tmp_path: Path) -> None:
     assert not run.checker.unfinished
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("bug", list(Bug))
 def test_a_planted_bug_is_found_within_100_seeds(bug: Bug, template: Path, tmp_path: Path) -> None:
     def run_seeds() -> None:

@@ -106,12 +106,14 @@ def find_broken_in_first_release() -> dict[str, str]:
     return {name: reason for name, reason in find_broken_names(entries).items() if name not in exempt}
 
 
+@pytest.mark.slow
 def test_the_list_of_removed_internals_is_accurate_and_does_not_grow() -> None:
     documented = read_documented_removals()
     assert len(documented) <= MAX_REMOVALS, HOW_TO_FIX
     assert documented <= find_broken_in_first_release().keys(), f"remove restored names from {REMOVED_INTERNALS}"
 
 
+@pytest.mark.slow
 def test_released_python_names_keep_working() -> None:
     documented = read_documented_removals()
     broken = {name: reason for name, reason in find_broken_in_first_release().items() if name not in documented}

@@ -6,12 +6,15 @@ import json
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from harness.preloaded import run
 from tests.upgrade.recordings import extract_recording
 from tests.upgrade.store_baseline import CRAWL, PRICES, Shop
 from tests.upgrade.store_crawls import home_environment
 
 
+@pytest.mark.slow
 def test_only_the_changes_of_the_site_are_reported(tmp_path: Path) -> None:
     extract_recording("format_3.baseline.tar.xz", tmp_path)
     old_rows = [json.loads(line) for line in (tmp_path / "rows.jsonl").read_text().splitlines()]

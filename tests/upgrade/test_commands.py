@@ -32,30 +32,22 @@ from tests.upgrade.recordings import extract_recording
 from tests.upgrade.store_commands import PAGES, SITE, Command
 from tests.upgrade.store_crawls import ROOT_OPTIONS, WORKER_OPTIONS
 
-pytestmark = pytest.mark.xdist_group("recorded-commands")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-commands")]
 
-#: Each format needs its own root and worker. Format 3 is the last whose unfinished outputs differ from today's.
-FORMATS = {
-    1: pytest.mark.long,
-    2: pytest.mark.long,
-    3: (),
-    4: pytest.mark.long,
-    5: pytest.mark.long,
-    6: pytest.mark.long,
-    7: pytest.mark.long,
-}
-RELEASES = [
-    pytest.param(data_format, marks=marks, id=f"format_{data_format}") for data_format, marks in FORMATS.items()
-]
+FORMATS = range(1, 8)
+RELEASES = [pytest.param(data_format, id=f"format_{data_format}") for data_format in FORMATS]
 #: The list page and the number of each item, in the site's order.
 ITEMS = [(SITE + page, item) for page, items in PAGES.items() for item in items]
 #: pytest reorders tests that share a module-scoped parameter. Each case is unique, so that it groups them only by
 #: format and starts each root once.
 INTERRUPTED = [
     pytest.param(
-        data_format, (data_format, command, output), marks=marks, id=f"format_{data_format}-{command.name}-{output}"
+        data_format,
+        (data_format, command, output),
+        marks=[pytest.mark.postgres] if output == recorded.POSTGRESQL else [],
+        id=f"format_{data_format}-{command.name}-{output}",
     )
-    for data_format, marks in FORMATS.items()
+    for data_format in FORMATS
     for command in recorded.COMMANDS
     for output in command.outputs
     if command.since <= data_format

@@ -25,6 +25,8 @@ from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 #: Log events that mark the stages of a migration.
 STAGES = ("ledger_migration_started", "ledger_copied", "ledger_revision_applied")

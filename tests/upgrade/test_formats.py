@@ -28,6 +28,8 @@ from tests.upgrade import store_crawls as recorded
 from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 #: The recording of a ledger and the start of a test take less than this together.
 MAX_UPTIME_S = 600
@@ -168,7 +170,7 @@ def test_crawls_survive_and_resume_on_postgresql(
     _check_resume(scene, home, shop, release)
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
 def home(request: pytest.FixtureRequest, release: str, scene: Scene) -> Path:
     return _unpack(f"{release}.crawls.tar.xz", scene.directory) / request.param
 
@@ -272,7 +274,7 @@ def test_a_job_archive_keeps_its_rows_pages_and_signature(release: str, scene: S
     assert worker in scene.swarm("verify", archive, "--signer", signer)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.xdist_group("recorded-shop")
 @pytest.mark.parametrize("release", WITH_EXPORTS)
 @pytest.mark.usefixtures("shop")

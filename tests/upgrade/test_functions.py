@@ -18,10 +18,10 @@ from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import without_new_fields
 from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS, find_job
 
-pytestmark = pytest.mark.xdist_group("recorded-functions")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-functions")]
 
 FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6", "0.4.0": "format_7"}
-LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.long)]
+LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)]
 
 
 @contextmanager
@@ -41,9 +41,7 @@ def open_recorded_swarm(request, archive_name, ledger):
         yield scene.root(*options, waits=AWAIT_NOBODY)
 
 
-@pytest.fixture(
-    scope="module", params=["0.2.0", *(pytest.param(one, marks=pytest.mark.long) for one in ("0.3.0", "0.4.0"))]
-)
+@pytest.fixture(scope="module", params=FORMATS)
 def version(request):
     return request.param
 

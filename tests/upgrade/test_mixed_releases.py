@@ -49,7 +49,7 @@ def count_completed(caller):
 
 
 @pytest.fixture(scope="module")
-def get_source(tmp_path_factory):
+def get_source(tmp_path_factory, needs_git):
     @functools.cache
     def get(version):
         if version is None:
@@ -62,7 +62,7 @@ def get_source(tmp_path_factory):
 
 
 @pytest.fixture(scope="module", params=SWARMS)
-def caller(request, get_source, tmp_path_factory):
+def caller(request, get_source, tmp_path_factory, needs_sandbox):
     caller_version, root_version, worker_version = SWARMS[request.param]
     directory = tmp_path_factory.mktemp("mixed")
     with Scene(directory, cold_start=root_version is not None, source=get_source(root_version)) as scene:
@@ -135,6 +135,7 @@ with multiprocessing.Pool(2) as pool:
 """
 
 
+@pytest.mark.sandbox
 def test_the_own_lane_works_beside_an_old_root_and_worker(get_source, tmp_path):
     """Such a worker reports a missing file only once for each process, and such a root cannot return waiting calls."""
     previous = get_source(FIRST_WITH_DROP_INS)

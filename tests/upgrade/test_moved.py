@@ -21,6 +21,7 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.registry import GROUP, list_plugin_kinds, load_executors
 
 
+@pytest.mark.slow
 def test_old_module_path_imports_its_successor() -> None:
     for old, new in MOVED.items():
         module = import_module(old)
@@ -91,6 +92,7 @@ def test_renamed_fields_and_class_methods_keep_working(tmp_path, monkeypatch):
     assert "Purchase" in orders.__all__
 
 
+@pytest.mark.slow
 def test_an_old_name_works_in_every_form_of_import() -> None:
     program = (
         "from swarm.door_client import DoorClient\n"
@@ -104,6 +106,7 @@ def test_an_old_name_works_in_every_form_of_import() -> None:
     assert done.stdout.split() == ["rendezvous.commands.operate", "swarm.api.credentials"], done.stderr
 
 
+@pytest.mark.slow
 def test_every_old_module_imports_from_its_old_package() -> None:
     """Importing the full path would bind the name in the package, so this needs a fresh process."""
     lines = []
@@ -114,6 +117,7 @@ def test_every_old_module_imports_from_its_old_package() -> None:
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "output"),
     [(["swarm.cli.worker", "--help"], "Usage: swarm-worker"), (["swarm.executors.parser_process"], "")],

@@ -26,7 +26,8 @@ WARNINGS = {
 }
 
 
-@pytest.mark.long
+@pytest.mark.sandbox
+@pytest.mark.slow
 @pytest.mark.parametrize("run", RUNS)
 def test_program_behaves_as_it_did(run, tmp_path):
     releases = json.loads(RECORDING.read_text())[run]

@@ -79,6 +79,7 @@ def find_changes(release: str) -> set[str]:
     return changes
 
 
+@pytest.mark.slow
 def test_released_return_types_are_kept():
     changes = {change for release in RELEASES for change in find_changes(release)}
     reviewed = {line for line in REVIEWED.read_text().splitlines() if line and not line.startswith("#")}

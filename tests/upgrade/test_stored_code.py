@@ -28,7 +28,7 @@ def version(request):
 
 
 @pytest.fixture(scope="module", params=LEDGERS)
-def root(request, version):
+def root(request, version, needs_sandbox):
     with open_recorded_swarm(request, f"{FORMATS[version]}.code.tar.xz", request.param) as root:
         root.scene.worker(root, *WORKER_OPTIONS, "--accept-code", name="alice")
         yield root

@@ -23,7 +23,7 @@ from tests.upgrade.store_drop_ins import IN_PLACE, OUTPUT, install_metadata, int
 from tests.upgrade.store_functions import ROOT_OPTIONS, find_job
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.slow,
     pytest.mark.xdist_group("recorded-drop-ins"),
     pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="the recorded pickles have bytecode of Python 3.11"),
 ]
@@ -69,7 +69,7 @@ def root(homes):
 
 
 @pytest.fixture(scope="module")
-def tasks(root):
+def tasks(root, needs_sandbox):
     """The recorded tasks, after today's worker has run those that were pending."""
     job = find_job(root, "drop_in_program")["id"]
     assert root.api.job(job)["counts"] == {"completed": 2, "pending": 3}
@@ -95,6 +95,7 @@ def check_files(home):
     assert files == {tea: f"<p>{price}</p>" for tea, price in PRICES.items()}
 
 
+@pytest.mark.sandbox
 @pytest.mark.parametrize("version", WITH_HOSTS)
 def test_run_in_place_resumes_from_its_private_root(version, tmp_path):
     home = unpack(version, tmp_path) / "in-place"
@@ -107,6 +108,7 @@ def test_run_in_place_resumes_from_its_private_root(version, tmp_path):
     assert "Reused the results of 2 of 5 calls." in messages
 
 
+@pytest.mark.sandbox
 @pytest.mark.parametrize("version", WITH_HOSTS)
 def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path):
     home = unpack(version, tmp_path) / "on-host"
@@ -121,6 +123,7 @@ def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path):
     assert {path: path.read_bytes() for path in cached} == cached
 
 
+@pytest.mark.sandbox
 def test_added_hosts_are_listed(tmp_path):
     listing = manage_hosts(unpack("0.6.0", tmp_path) / "added-host", PROJECT, "list")
 
@@ -129,6 +132,7 @@ def test_added_hosts_are_listed(tmp_path):
     assert "unknown" not in listing  # each name still leads to the host that was added
 
 
+@pytest.mark.sandbox
 def test_run_on_an_added_host_resumes_without_options_for_its_files(tmp_path):
     home = unpack("0.6.0", tmp_path) / "added-host"
 
@@ -137,6 +141,8 @@ def test_run_on_an_added_host_resumes_without_options_for_its_files(tmp_path):
     check_files(home)
 
 
+@pytest.mark.git
+@pytest.mark.sandbox
 def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_path):
     """The recording has no third-party packages, so the release itself fills this host's cache."""
     home = tmp_path / "on-host"
@@ -153,6 +159,7 @@ def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_pat
     assert [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")] == [build]
 
 
+@pytest.mark.sandbox
 def test_local_run_resumes(release, homes):
     messages = resume(homes / "local", None)
 

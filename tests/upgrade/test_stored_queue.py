@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from harness.scene import until
 from tests.upgrade.pool_program import CALLS_BEFORE_STALL, TEXTS
 from tests.upgrade.recordings import extract_recording
@@ -11,6 +13,7 @@ from tests.upgrade.store_queue import ALLOW_PRIVATE, EXPORT, RESULTS, Shop, oper
 from tests.upgrade.test_functions import digest, list_calls_run_by, read_values
 
 
+@pytest.mark.slow
 def test_imported_jobs_keep_their_results_and_finish(scene):
     home = scene.directory
     extract_recording("release_0.6.0.queue.tar.xz", home)

@@ -11,6 +11,7 @@ from rendezvous.cli import run
 from tests.upgrade.snapshot import Snapshot, check
 
 
+@pytest.mark.slow
 def test_upgrade_creates_a_restorable_backup(
     stored: Path, snapshot: Snapshot, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -191,6 +191,7 @@ async def _is_resolved(harness: ApiHarness, code: str) -> bool:
     return await _find_alert(harness, code) is None
 
 
+@pytest.mark.slow
 async def test_ledger_unavailable_alert_ends_on_recovery(tmp_path: Path) -> None:
     async with running_api(tmp_path) as harness:
         with full_disk(tmp_path):

@@ -180,6 +180,7 @@ async def test_enrolment_that_cannot_start_gets_a_retry_delay(tmp_path: Path, mo
         assert (await api.anyone.post("/v1/enrolments", request)).status == 201
 
 
+@pytest.mark.slow
 async def test_root_raises_its_descriptor_limit_and_keeps_the_last_ones_for_operators(tmp_path: Path) -> None:
     hard = 160
     (tmp_path / "sitecustomize.py").write_text(

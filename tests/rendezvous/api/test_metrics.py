@@ -116,6 +116,7 @@ async def test_metrics_of_earlier_releases_keep_their_names_and_labels(tmp_path:
         assert value(await series_of(api), "swarm_alerts", code="queue_old") == 1
 
 
+@pytest.mark.slow
 async def test_metric_cardinality_is_bounded(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         alice, carol = await api.worker("alice"), await api.requester("carol")

@@ -357,6 +357,7 @@ _JSON = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(value=_JSON, escaped=st.booleans())
 def test_fast_scan_agrees_with_check_storable(value: object, escaped: bool) -> None:
     raw = json.dumps(value, ensure_ascii=escaped).encode("utf-8", "surrogatepass")

@@ -15,7 +15,7 @@ from rendezvous.chain.rpc import open_rpc
 
 
 @pytest.fixture(scope="session")
-def hardhat() -> Iterator[Hardhat]:
+def hardhat(needs_hardhat: None) -> Iterator[Hardhat]:
     with running_hardhat() as node:
         yield node
 

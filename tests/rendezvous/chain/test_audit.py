@@ -194,6 +194,7 @@ async def test_missing_and_false_ledger_records_are_detected(tmp_path: Path) -> 
     paid.world.close()
 
 
+@pytest.mark.slow
 async def test_audit_shrinks_window_to_fit_log_limit(tmp_path: Path) -> None:
     paid = PaidSwarm(tmp_path)
     for _ in range(2):
@@ -205,6 +206,7 @@ async def test_audit_shrinks_window_to_fit_log_limit(tmp_path: Path) -> None:
     paid.world.close()
 
 
+@pytest.mark.slow
 async def test_audit_continues_from_its_checkpoint_after_an_error_and_after_a_restart(tmp_path: Path) -> None:
     paid = PaidSwarm(tmp_path)
     await paid.pay(1)

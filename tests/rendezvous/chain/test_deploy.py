@@ -216,7 +216,7 @@ def test_reset_needs_a_lost_contract_and_keeps_the_previous_wallet(
     assert [file.read_bytes() for file in operator.data.glob("before-reset-*/wallet.json")] == [wallet]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_reset_is_refused_while_another_root_uses_the_ledger(
     operator: Operator, postgres_database: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -519,6 +519,7 @@ async def test_two_roots_with_separate_ledgers_and_one_key(chain: Chain, world: 
     other.close()
 
 
+@pytest.mark.hardhat
 async def test_node_restarted_with_its_state_lost_stops_paying(tmp_path: Path) -> None:
     with running_hardhat() as node:
         async with open_rpc(node.url) as rpc:

@@ -131,6 +131,7 @@ async def test_waiting_is_measured_in_seconds(root: Root) -> None:
     assert len(root.versions) == 1
 
 
+@pytest.mark.slow
 async def test_long_delay_at_most_doubles_the_tip_and_leaves_room_for_a_higher_base_fee(root: Root) -> None:
     root.submit(2)
     await root.run(60, includes=False)
@@ -145,6 +146,7 @@ async def test_long_delay_at_most_doubles_the_tip_and_leaves_room_for_a_higher_b
     assert root.versions[-1].tip <= 3 * TIP
 
 
+@pytest.mark.slow
 async def test_last_replacement_outlasts_any_further_rise_of_the_base_fee(root: Root) -> None:
     root.chain.base_fee = GWEI // 10
     root.submit(2)
@@ -194,6 +196,7 @@ async def test_transaction_above_the_fee_cap_is_signed_again_when_fees_fall(root
     assert root.count_done(IntentKind.CREATE) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"base_fee": 3 * GWEI}, {"data_gas": 500_000}, {"block_gas": 200_000}])
 async def test_transaction_is_planned_again_if_the_chain_changes_after_signing(root: Root, change) -> None:
     root.chain.has_pool, root.chain.refusal = False, "too many requests"
@@ -209,6 +212,7 @@ async def test_transaction_is_planned_again_if_the_chain_changes_after_signing(r
     await assert_reconciled(root.world)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("mined", "funded"), [(0, 8), (1, 4)])
 async def test_either_version_may_be_mined_and_left_out_items_wait_for_finality(root: Root, mined, funded) -> None:
     root.configure(finality_blocks=4)
@@ -231,6 +235,7 @@ async def test_either_version_may_be_mined_and_left_out_items_wait_for_finality(
     await assert_reconciled(root.world)
 
 
+@pytest.mark.slow
 async def test_batch_that_does_not_fit_a_block_is_halved(root: Root) -> None:
     root.chain.block_gas = 400_000
     root.submit(20)
@@ -239,6 +244,7 @@ async def test_batch_that_does_not_fit_a_block_is_halved(root: Root) -> None:
     assert root.world.condition_codes == set()
 
 
+@pytest.mark.slow
 async def test_unaffordable_transaction_gives_up_its_nonce_so_that_rewards_are_paid(root: Root) -> None:
     root.submit(1, ETHER)
     await root.world.rounds()
@@ -253,6 +259,7 @@ async def test_unaffordable_transaction_gives_up_its_nonce_so_that_rewards_are_p
 # ── short wallets ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 async def test_short_wallet_funds_and_pays_what_fits_and_holds_the_rest(root: Root) -> None:
     root.set_wallet(24 * REWARD)
     tasks = root.submit(40)
@@ -277,6 +284,7 @@ async def test_short_wallet_funds_and_pays_what_fits_and_holds_the_rest(root: Ro
     await assert_reconciled(root.world)
 
 
+@pytest.mark.slow
 async def test_tasks_that_arrive_while_a_funding_is_mined_run_only_as_far_as_the_wallet_reaches(root: Root) -> None:
     root.set_wallet(25 * REWARD)
     root.submit(1)
@@ -292,6 +300,7 @@ async def test_tasks_that_arrive_while_a_funding_is_mined_run_only_as_far_as_the
     assert [(each.code, each.urgent) for each in root.world.conditions] == [(ChainAlertCode.WALLET_EMPTY, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settle", list(Settle))
 async def test_tasks_wait_for_a_refill_on_each_database(database: str, settle: Settle) -> None:
     root = Root(database)
@@ -418,6 +427,7 @@ async def test_task_runs_only_if_the_wallet_covers_the_gas_limit_of_its_payment(
     assert root.chain.ether(ALICE.address) == paid * REWARD
 
 
+@pytest.mark.slow
 async def test_reward_below_the_nodes_estimate_waits_for_the_default_daily_limit(root: Root) -> None:
     root.chain.base_fee = 50 * GWEI
     root.submit(40, 1)
@@ -489,6 +499,7 @@ async def test_first_channel_leaves_ether_for_other_workers(root: Root) -> None:
         assert 8 * REWARD <= root.chain.channel(ROOT, payee.address).locked_wei < 20 * REWARD
 
 
+@pytest.mark.slow
 async def test_top_ups_for_future_tasks_do_not_hold_up_a_debt(root: Root) -> None:
     reward_wei = 1_000 * GWEI
     funded = [worker(name) for name in "abcdef"]
@@ -514,6 +525,7 @@ def run_checked(world: PayWorld, payee: WorkerRef, *, is_call: bool) -> Status |
     return report(world, payee, *leases) if is_call else report_page(world, payee, *leases)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_call", [False, True])
 @pytest.mark.parametrize("settle", list(Settle))
 async def test_short_wallet_pays_every_checked_result(root: Root, settle: Settle, is_call: bool) -> None:
@@ -589,6 +601,7 @@ async def test_held_fundings_do_not_hide_payments(root: Root, monkeypatch: pytes
 # ── the operator's limits ─────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 async def test_default_daily_limit_pauses_small_rewards_but_not_large_ones(root: Root) -> None:
     root.chain.base_fee = 90 * GWEI
     *_, small = root.submit(40, 250 * GWEI)
@@ -619,6 +632,7 @@ async def test_no_task_is_granted_if_its_transactions_exceed_the_limit_per_trans
     assert "limit of 0.0001eth per transaction; a transaction needs up to 0.000" in root.explain(task)
 
 
+@pytest.mark.slow
 async def test_batch_above_the_default_limit_does_not_hold_up_earned_rewards(root: Root) -> None:
     root.chain.base_fee = 90 * GWEI
     root.configure(max_daily_gas_wei=ETHER)
@@ -630,6 +644,7 @@ async def test_batch_above_the_default_limit_does_not_hold_up_earned_rewards(roo
     assert root.count_done(IntentKind.CREATE) == 2
 
 
+@pytest.mark.slow
 async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Root) -> None:
     limit_wei = 4 * 10**14
     root.configure(max_transaction_gas_wei=limit_wei)
@@ -639,6 +654,7 @@ async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Roo
     assert max(version.gas * version.max_fee for version in root.versions) <= limit_wei
 
 
+@pytest.mark.slow
 async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root) -> None:
     limit_wei = 10**15
     root.configure(max_daily_gas_wei=limit_wei)
@@ -655,6 +671,7 @@ async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root)
     assert done + await root.work_until_stuck() == 20
 
 
+@pytest.mark.slow
 async def test_daily_limit_pays_for_every_task_that_it_lets_run(root: Root) -> None:
     limit_wei, reward_wei = 4 * 10**15, 100_000 * GWEI
     root.configure(max_daily_gas_wei=limit_wei)
@@ -672,6 +689,7 @@ async def test_daily_limit_pays_for_every_task_that_it_lets_run(root: Root) -> N
     assert await root.work_until_stuck() == 0
 
 
+@pytest.mark.slow
 async def test_rest_of_the_daily_limit_pays_part_of_the_earned_rewards_after_a_price_rise(root: Root) -> None:
     root.configure(max_daily_gas_wei=10**16)
     root.submit(60)
@@ -696,6 +714,7 @@ def alice(root: Root) -> dict:
     return {"owner": "alice"}
 
 
+@pytest.mark.slow
 async def test_submitting_and_cancelling_cannot_exceed_the_requesters_gas(root: Root, alice) -> None:
     for _ in range(5):
         tasks = root.submit(20, 1, **alice)
@@ -729,6 +748,7 @@ async def test_earned_rewards_are_paid_beyond_the_requesters_gas(root: Root, ali
     assert "swarm-root keys allowance alice --gas" in root.explain(task)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("owner", ["alice", "operator"])
 async def test_wait_for_a_daily_limit_names_the_spent_gas_and_its_release(database: str, owner: str) -> None:
     root = Root(database)
@@ -751,6 +771,7 @@ async def test_wait_for_a_daily_limit_names_the_spent_gas_and_its_release(databa
     root.world.close()
 
 
+@pytest.mark.slow
 async def test_requesters_job_continues_the_next_day(root: Root, alice) -> None:
     root.submit(50, 1, **alice)
     done = []

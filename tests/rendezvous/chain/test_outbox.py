@@ -407,6 +407,7 @@ def test_gas_price_above_cap_delays_signing() -> None:
 wei = st.integers(1, 10**12)
 
 
+@pytest.mark.slow
 @given(last=wei, tip=wei, base=wei, suggested=wei, cap=wei)
 def test_replacement_fees_meet_minimum_bump_and_cap(last: int, tip: int, base: int, suggested: int, cap: int) -> None:
     before = Fees(max_fee_wei=max(last, tip), tip_wei=tip)
@@ -417,6 +418,7 @@ def test_replacement_fees_meet_minimum_bump_and_cap(last: int, tip: int, base: i
         assert after.tip_wei <= after.max_fee_wei <= cap
 
 
+@pytest.mark.slow
 @given(base=wei, tip=wei, cap=wei)
 def test_initial_fees_cover_base_fee_within_cap(base: int, tip: int, cap: int) -> None:
     fees = first_fees(base_fee_wei=base, tip_wei=tip, cap_wei=cap)

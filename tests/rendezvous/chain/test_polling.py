@@ -79,6 +79,7 @@ async def root(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[
         yield root
 
 
+@pytest.mark.slow
 async def test_idle_root_with_an_open_channel_makes_at_most_five_calls_a_minute(root: Root) -> None:
     task = await submit_one(root.ledger, settle=Settle.CHANNEL)
     await run_one(root.ledger)
@@ -91,6 +92,7 @@ async def test_idle_root_with_an_open_channel_makes_at_most_five_calls_a_minute(
     assert root.chain.head.number - root.reconciler.seen().head <= 60 // BLOCK_S
 
 
+@pytest.mark.slow
 async def test_new_work_is_sent_at_once_and_polled_sparingly(root: Root) -> None:
     task = await submit_one(root.ledger)
     await root.reconciler.sweep(force=False)
@@ -107,7 +109,7 @@ async def test_new_work_is_sent_at_once_and_polled_sparingly(root: Root) -> None
     assert await root.is_on_chain(task)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_paying_one_task_a_second_takes_at_most_300_calls_a_minute(tmp_path: Path) -> None:
     world = World(tmp_path / "l.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
     chain = MeteredChain(random.Random(1))
@@ -131,6 +133,7 @@ async def test_paying_one_task_a_second_takes_at_most_300_calls_a_minute(tmp_pat
     assert chain.ether(ALICE.address) >= 150 * REWARD
 
 
+@pytest.mark.slow
 async def test_idle_root_notices_a_reorg_of_a_final_transaction(root: Root) -> None:
     task = await submit_one(root.ledger)
     await root.run(60)

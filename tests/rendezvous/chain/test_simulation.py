@@ -10,6 +10,9 @@ from harness.chain.planted import Bug
 from harness.chain.restore_simulation import RestoreSimulation
 from harness.chain.simulation import Simulation
 from harness.chain.steady_simulation import SteadySimulation
+from tests.seeds import list_seeds
+
+pytestmark = pytest.mark.slow
 
 #: An injected bug must be detected within this many seeds.
 MAX_SEEDS = 100
@@ -31,7 +34,7 @@ def test_each_fetch_is_paid_once_despite_restores(seed: int, tmp_path: Path) -> 
     RestoreSimulation(seed, tmp_path).run()
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", list_seeds(4))
 def test_completed_tasks_are_paid_without_a_refill_at_a_steady_price(seed: int, tmp_path: Path) -> None:
     SteadySimulation(seed, tmp_path).run()
 

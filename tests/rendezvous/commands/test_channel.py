@@ -59,6 +59,7 @@ def test_list_shows_channel_balances(world: World, capsys: pytest.CaptureFixture
     assert {row["worker"]: row["locked_wei"] for row in rows} == {ALICE.address: str(5 * REWARD), BOB.address: "0"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("locked_wei", "locked", "lines_per_row"), [(5 * REWARD, "0.005", 1), (1, "0.000000000000000001", 2)]
 )

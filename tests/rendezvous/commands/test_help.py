@@ -104,6 +104,7 @@ def test_missing_command_shows_help(line: str, capsys: pytest.CaptureFixture[str
     assert captured.err.startswith(f"Usage: swarm-root {line}".rstrip())
 
 
+@pytest.mark.slow
 def test_full_disk_on_stdout_gives_one_line_error() -> None:
     program = "import sys; from rendezvous.cli import run; sys.exit(run(['--help']))"
     with open("/dev/full", "w") as full:

@@ -19,6 +19,7 @@ from tests.rendezvous.test_root import certificate, root, run
 UNKNOWN_TASK = "0" * 36
 
 
+@pytest.mark.slow
 async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     async with root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off") as running:
@@ -97,6 +98,7 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
     assert "check that the root is running" in unreachable.err
 
 
+@pytest.mark.slow
 async def test_system_ca_certificates_are_trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cert, key = certificate(tmp_path)
     tls = ("--tls-cert", str(cert), "--tls-key", str(key))
@@ -134,6 +136,7 @@ async def test_usage_error_includes_hint(tmp_path: Path, arguments: tuple[str, .
     assert message in result.err
 
 
+@pytest.mark.slow
 async def test_commands_verify_the_roots_own_certificate(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     port = free_port()

@@ -44,6 +44,7 @@ def wallet(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, bytes]:
     return path, key
 
 
+@pytest.mark.slow
 def test_new_wallet_is_encrypted_and_private(
     tmp_path: Path, passphrase_file: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -62,12 +63,14 @@ def test_new_wallet_is_encrypted_and_private(
     assert json.loads(path.read_text())["version"] == 3
 
 
+@pytest.mark.slow
 def test_show_needs_no_passphrase(data: Path, wallet: tuple[Path, bytes], capsys: pytest.CaptureFixture[str]) -> None:
     capsys.readouterr()
     assert run(["wallet", "show", "--data", str(data), "--chain-key", str(wallet[0])]) == 0
     assert Account.from_key(wallet[1]).address in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_new_does_not_overwrite_existing_wallet(
     data: Path, wallet: tuple[Path, bytes], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -77,6 +80,7 @@ def test_new_does_not_overwrite_existing_wallet(
     assert wallet[0].read_bytes() == before
 
 
+@pytest.mark.slow
 def test_import_stores_key_without_printing_it(
     data: Path, passphrase_file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -98,6 +102,7 @@ def test_invalid_key_is_rejected_without_being_printed(text: str) -> None:
     assert not text or text not in str(excinfo.value) + (excinfo.value.hint or "")
 
 
+@pytest.mark.slow
 def test_wrong_passphrase_is_rejected_without_being_printed(wallet: tuple[Path, bytes], tmp_path: Path) -> None:
     wrong = tmp_path / "wrong"
     wrong.write_text("Tr0ub4dor&3\n")
@@ -108,6 +113,7 @@ def test_wrong_passphrase_is_rejected_without_being_printed(wallet: tuple[Path, 
     assert excinfo.value.__cause__ is None
 
 
+@pytest.mark.slow
 def test_world_readable_passphrase_file_is_rejected(wallet: tuple[Path, bytes], passphrase_file: Path) -> None:
     passphrase_file.chmod(0o644)
     with pytest.raises(ConfigurationError, match="readable by others"):

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import pytest
 
 from harness.api import HELLO, ApiHarness, Caller, Worker, running_api
 from swarm.content.cid import raw_cid
@@ -87,6 +88,7 @@ async def test_grant_reports_whether_baseline_content_is_stored(tmp_path: Path) 
     }
 
 
+@pytest.mark.slow
 async def test_large_sitemaps_are_processed_sequentially(tmp_path: Path) -> None:
     """Only one large sitemap may be in the root's memory at a time."""
     urls = {name: [f"{URL}{name}/{number}/{'x' * 60}" for number in range(1_000)] for name in "ab"}

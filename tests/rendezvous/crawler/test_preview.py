@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from harness.sites import open_site, reply
 from rendezvous.crawler.preview import Preview, Previews
 
@@ -11,6 +13,7 @@ PAGES = {
 }
 
 
+@pytest.mark.slow
 async def test_preview_returns_rows_and_warnings() -> None:
     previews = Previews(allow_private=True)
     with open_site(PAGES) as site:

@@ -92,7 +92,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def browser(needs_browser: None, needs_hardhat: None) -> Iterator[Browser]:
     chromium = shutil.which("chromium-headless-shell")
     assert chromium is not None, "the tests need a browser: apt-get install chromium-headless-shell"
     with sync_playwright() as playwright:

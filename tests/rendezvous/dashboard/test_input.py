@@ -26,6 +26,7 @@ async def post(browser: aiohttp.ClientSession, path: str, **form: str) -> aiohtt
     return response
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", [{"extract": ["a", "b"]}, {"extract": "all"}, {"each": 5, "extract": {"a": 5}}])
 async def test_job_with_arbitrary_plugin_spec_renders(tmp_path: Path, spec: dict[str, Any]) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:

@@ -37,6 +37,7 @@ def test_only_workers_are_renamed_in_messages(text: str, shown: str) -> None:
     assert WorkerNames(workers).substitute(text) == shown
 
 
+@pytest.mark.slow
 async def test_list_is_ordered_by_name_across_pages(tmp_path: Path) -> None:
     names = [f"{'Pc' if n % 2 else 'pc'} {n // 3:03}" for n in range(120)]
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:

@@ -31,6 +31,7 @@ async def send(browser: aiohttp.ClientSession, **form: str) -> tuple[int, str, s
         return response.status, response.url.path, unescape(await response.text())
 
 
+@pytest.mark.slow
 async def test_double_submit_starts_one_crawl(tmp_path: Path) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         form = {"url": "https://tea.example/", "do": "start", **FIELDS}
@@ -97,6 +98,7 @@ async def test_preview_does_not_fetch_paused_site(tmp_path: Path) -> None:
     assert site.requests == []
 
 
+@pytest.mark.slow
 async def test_examples_become_selectors(tmp_path: Path) -> None:
     shop = b"".join(b"<li><b>%s</b> <i class=price>$%d</i>" % item for item in ((b"Green", 4), (b"Black", 3)))
     with open_site({"/": reply(shop)}) as site:
@@ -113,6 +115,7 @@ async def test_examples_become_selectors(tmp_path: Path) -> None:
     assert "-e 'name=b text:' -e 'price=.price number:' --each li" in page
 
 
+@pytest.mark.slow
 async def test_editing_rules_keeps_those_that_the_form_lacks(tmp_path: Path) -> None:
     rules = CrawlRules(start=("https://tea.example/",), follow_nofollow=True, disabled_guards=("traps",))
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:

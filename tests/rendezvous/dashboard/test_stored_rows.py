@@ -90,6 +90,7 @@ async def test_download_contains_all_rows(shape: str, tmp_path: Path) -> None:
         assert file.startswith(b"PAR1")
 
 
+@pytest.mark.slow
 async def test_cancellation_does_not_wait_for_slow_client(tmp_path: Path) -> None:
     baseline = Baseline()
     is_sending = asyncio.Event()

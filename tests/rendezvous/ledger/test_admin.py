@@ -98,6 +98,7 @@ def test_paused_host_does_not_block_other_hosts(world: World) -> None:
     assert [lease.task for lease in world.claim(ALICE, 5)] == tasks
 
 
+@pytest.mark.slow
 def test_paused_job_is_parked_and_resumes_in_order(world: World) -> None:
     tasks = world.submit(*(new_task(priority=9) for _ in range(1_500)))
     job = world.task(tasks[0]).job

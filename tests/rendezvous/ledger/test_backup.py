@@ -120,6 +120,7 @@ def test_backup_to_missing_directory_suggests_mkdir(
     assert f"create it first: mkdir -p {tmp_path / 'backups'}" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_migrate_reports_schema_state_and_creates_tables(
     database: str, data: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

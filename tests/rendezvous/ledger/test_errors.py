@@ -106,6 +106,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 def test_acknowledged_results_survive_sigkill(database: str) -> None:
     command = tied([sys.executable, "-c", _RUN_TASKS_FOREVER, database])
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[3]) as process:

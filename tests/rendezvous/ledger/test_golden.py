@@ -218,6 +218,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, phases=[Phase.generate], suppress_health_check=[HealthCheck.too_slow])
 @given(section=any_of(LedgerSettings, PUBLISHED), key_per_delivery=st.booleans())
 def test_no_setting_and_no_key_applies_an_effect_twice(

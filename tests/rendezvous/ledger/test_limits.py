@@ -21,6 +21,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     world.close()
 
 
+@pytest.mark.slow
 def test_short_rate_limits_slow_a_site_down_and_lose_no_page(world: World) -> None:
     tasks = world.submit(*(new_task() for _ in range(40)))
     requested_at: list[float] = []
@@ -82,6 +83,7 @@ def test_a_site_that_blocks_every_page_stops_with_the_url_and_the_wait(world: Wo
     assert Status.FAILED not in {world.task(task).status for task in tasks}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("other_hosts", "continues"), [(MAX_BLOCKING_HOSTS, True), (10, False)])
 def test_a_worker_is_stopped_only_if_most_hosts_block_it(world: World, other_hosts: int, continues: bool) -> None:
     world.submit(*(new_task(host=f"site{number}.test") for number in range(MAX_BLOCKING_HOSTS + other_hosts)))

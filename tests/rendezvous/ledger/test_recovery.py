@@ -209,6 +209,7 @@ def test_ious_of_another_swarm_or_from_before_the_backup_pay_nothing(world: Rest
     assert (world.report().recovered, world.count_rewards()) == (Rewards(), {ALICE.address: 1})
 
 
+@pytest.mark.slow
 def test_ious_from_before_the_backup_do_not_delay_a_lost_reward(world: Restorable) -> None:
     """The ledger examines 250 payments at a time, and a worker keeps a month of IOUs."""
     submit(world, 251)

@@ -282,6 +282,7 @@ def test_unchanged_page_costs_no_reward(world: World, settle: Settle) -> None:
     assert remaining_wei(world) == 80
 
 
+@pytest.mark.slow
 def test_migration_charges_the_jobs_that_bypassed_an_allowance(database: str) -> None:
     settings = LedgerSettings(host_rate_per_s=0, payer=PAYER)
     world = World(database, settings)

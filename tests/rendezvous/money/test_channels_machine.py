@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
 import sqlalchemy as sa
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
@@ -145,6 +146,7 @@ class ChannelMachine(RuleBasedStateMachine):
             self.world.close()
 
 
+@pytest.mark.slow
 def test_no_order_of_events_pays_a_task_twice_or_signs_what_is_not_locked(tmp_path: Path) -> None:
     template = tmp_path / "template.sqlite"
     World(template).close()

@@ -269,6 +269,7 @@ def test_claim_of_an_earlier_payment_does_not_settle_a_dispute(world: World) -> 
     assert world.task(task).reason == Reason.DISPUTED
 
 
+@pytest.mark.slow
 def test_function_with_random_results_gets_nobody_excluded(world: World) -> None:
     workers = [ALICE, BOB, CAROL]
     start(world, *workers, calls=45)

@@ -60,6 +60,7 @@ def list_targets(world: World) -> list[int]:
     return [intent.amount_wei // REWARD for intent in intents(world)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "targets"),
     [
@@ -109,6 +110,7 @@ def test_open_job_locks_about_what_its_calls_need(world: World) -> None:
     assert list_targets(world) == [4, 4]
 
 
+@pytest.mark.slow
 def test_collateral_of_an_open_job_grows_with_its_earnings(world: World) -> None:
     job = str(uuid_utils.uuid7())
     for number in range(100):

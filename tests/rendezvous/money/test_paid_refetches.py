@@ -216,6 +216,7 @@ def test_misread_pages_are_paid_until_the_parser_is_clearly_broken(world: World)
     assert rewards(world) == {ALICE: MAX_MISREADS, BOB: MAX_MISREADS + 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("third", "is_banned"), [(CAROL, False), (DAVE, True)])
 def test_inventor_loses_its_pay_but_only_a_trusted_worker_gets_it_banned(
     world: World, third: WorkerRef, is_banned: bool

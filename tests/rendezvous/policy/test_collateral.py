@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -65,6 +66,7 @@ def test_small_job_needs_one_deposit() -> None:
     assert deposits == 1
 
 
+@pytest.mark.slow
 @given(
     st.integers(0, 10**24), st.integers(0, 10**24), st.integers(1, 1_000), st.integers(1, 10**20), st.integers(0, 10**6)
 )

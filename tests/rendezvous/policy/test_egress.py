@@ -29,6 +29,7 @@ def test_prefix_of_address(address: str | None, prefix: str | None) -> None:
     assert prefix_of(address) == prefix
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_prefix_of_accepts_any_text(address: str) -> None:
     prefix_of(address)

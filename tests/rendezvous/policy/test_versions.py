@@ -52,6 +52,7 @@ def test_invalid_version_names_version_to_install() -> None:
     assert refusal.message == "'latest' is not a valid task-swarm version; install 1.4.2 to match the root"
 
 
+@pytest.mark.slow
 @given(st.text(max_size=64))
 def test_arbitrary_version_text_never_raises(text: str) -> None:
     refusal = check_release(text, "0.1.0")

@@ -300,6 +300,7 @@ def test_custom_ledger_file_is_not_copied_twice(root: RootDirectory, tmp_path: P
     copy.close()
 
 
+@pytest.mark.netns
 def test_restore_works_from_read_only_disk(root: RootDirectory, tmp_path: Path) -> None:
     World(str(root.path / "ledger.sqlite")).close()
     backup_dir, new = tmp_path / "backup", tmp_path / "new"

@@ -365,6 +365,7 @@ async def test_redirect_loop_means_no_rules(site: Site, pages: dict[str, Page]) 
     assert len(site.requests) == 6
 
 
+@pytest.mark.slow
 async def test_endless_file_is_truncated(site: Site, pages: dict[str, Page]) -> None:
     def endless(request: ReceivedRequest) -> Iterator[bytes]:
         yield head(200, {"Content-Type": "text/plain"})
@@ -385,6 +386,7 @@ async def test_file_with_large_content_length_is_truncated(site: Site, pages: di
     assert (await rules_of(cache(), site.url)).crawl_delay_s == 2
 
 
+@pytest.mark.slow
 async def test_compression_bomb_is_truncated(site: Site, pages: dict[str, Page]) -> None:
     compressed = gzip.compress(RULES + b"# long\n" * 10_000_000)
     pages["/robots.txt"] = reply(compressed, headers={"Content-Encoding": "gzip"})
@@ -428,6 +430,7 @@ async def test_equivalent_origins_share_an_entry(site: Site) -> None:
     assert len(site.requests) == 1
 
 
+@pytest.mark.slow
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture]
 )

@@ -98,6 +98,7 @@ def titles(path: Path) -> list[str]:
         return [row["title"] for row in csv.DictReader(file)]
 
 
+@pytest.mark.slow
 async def test_each_run_gets_its_own_file(swarm: Commands, stage: ApiHarness, exports: Path) -> None:
     job = ("submit", URL, "-e", "title=h1::text", "-o", f"{exports}/shop/{{date}}.csv", "--no-ids")
     added = await swarm("schedule", "add", "shop", "@yearly", *job)
@@ -112,6 +113,7 @@ async def test_each_run_gets_its_own_file(swarm: Commands, stage: ApiHarness, ex
     assert f"1 row in {first}" in (await swarm("schedule", "show", "shop")).out
 
 
+@pytest.mark.slow
 async def test_follow_keeps_earlier_runs_of_the_day(swarm: Commands, stage: ApiHarness, exports: Path) -> None:
     await stage.operator.post("/v1/schedules", {"name": "shop", "cron": "@yearly", "submission": SUBMISSION})
     for title in ("Green", "Black"):
@@ -147,6 +149,7 @@ async def test_output_can_be_changed_and_removed(swarm: Commands, exports: Path)
     assert "b.csv" not in (await swarm("schedule", "show", "shop")).out
 
 
+@pytest.mark.slow
 async def test_failed_delivery_survives_restart_and_retention(tmp_path: Path, exports: Path) -> None:
     async with running_api(tmp_path, **allowing(exports)) as api:
         await add(api.operator, exports / "latest.csv")
@@ -194,7 +197,7 @@ async def test_database_is_written_with_credentials_that_requester_never_sees(
 
 
 @pytest.fixture
-def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+def bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, needs_s3: None) -> Iterator[Any]:
     (tmp_path / "s3").mkdir()
     with running_seaweedfs(tmp_path / "s3") as port:
         for name, value in aws_environment(port).items():
@@ -218,6 +221,7 @@ async def test_two_roots_write_each_run_to_a_bucket_once(tmp_path: Path, postgre
     assert [json.load(bucket.get_object(Bucket=BUCKET, Key=key)["Body"])["title"] for key in keys] == ["Green", "Black"]
 
 
+@pytest.mark.slow
 async def test_empty_run_raises_alert_and_can_be_forced(swarm: Commands, stage: ApiHarness, exports: Path) -> None:
     await add(stage.operator, exports / "{time}.csv")
     job = await run(stage, stage.operator, "")

@@ -45,6 +45,7 @@ def swarm(
     return call
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_long_url_list_runs_as_one_job(swarm: Commands, stage: ApiHarness) -> None:
     urls = [f"https://shop.example/{number}" for number in range(1_200)]

@@ -23,7 +23,7 @@ LARGE_FILE = build(bytes(LEAF_BYTES + 1))
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
+def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path_factory.mktemp("kubo")) as daemon:
         yield daemon
 

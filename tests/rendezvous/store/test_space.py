@@ -72,6 +72,7 @@ async def test_result_that_does_not_fit_pauses_only_its_job(
         await wait_for(lambda: not list_pauses())
 
 
+@pytest.mark.slow
 async def test_only_a_drop_ins_job_expires(tmp_path: Path, database: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rendezvous.store.cleanup.MAX_SILENCE_S", 0)
     monkeypatch.setattr("rendezvous.store.cleanup.CLOCK_MARGIN_S", 0)

@@ -392,6 +392,7 @@ async def test_pushes_are_delivered(server: StubServer, alice: Identity, tmp_pat
         ]
 
 
+@pytest.mark.slow
 async def test_push_flood_does_not_block_polls(server: StubServer, alice: Identity, tmp_path: Path) -> None:
     async with connect(server, alice, tmp_path) as api:
         await api.poll(poll_request(1))
@@ -725,6 +726,7 @@ async def test_worker_stops_sending_its_key_to_the_address_that_the_root_has_lef
         assert msgspec.json.decode((tmp_path / "membership.json").read_bytes())["url"] == moved.url
 
 
+@pytest.mark.slow
 async def test_gossip_does_not_override_retry_after(
     server: StubServer, alice: Identity, tmp_path: Path, mock_clock: MockClock
 ) -> None:

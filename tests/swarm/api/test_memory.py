@@ -98,9 +98,15 @@ def join_rows(size: int, unique: list[str]) -> None:
         assert (row["sku"], row["price"], row["_error"]) == (number, number * 2, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "run",
-    [submit, follow, lambda size: join_rows(size, []), lambda size: join_rows(size, ["sku"])],
+    [
+        submit,
+        follow,
+        pytest.param(lambda size: join_rows(size, []), marks=pytest.mark.exhaustive),
+        lambda size: join_rows(size, ["sku"]),
+    ],
     ids=["submit", "follow", "join", "join unique"],
 )
 def test_memory_does_not_grow_with_the_job(run: Callable[[int], None]) -> None:

@@ -90,6 +90,7 @@ async def test_worker_needs_only_the_link(alice: Identity, tmp_path: Path, host:
         assert "/api/v0/dag/import" in root.requested_paths
 
 
+@pytest.mark.slow
 async def test_uploader_trusts_the_system_cas_and_checks_the_host(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -55,6 +55,7 @@ def test_command_help_has_example(swarm: Swarm, command: str) -> None:
     assert f"swarm {command}" in result.out.split("Examples:")[1]
 
 
+@pytest.mark.slow
 def test_help_imports_nothing_slow() -> None:
     program = (
         "import sys; from swarm.cli.base import run; from swarm.cli.commands import cli, COMMANDS\n"
@@ -690,6 +691,7 @@ def test_export_shows_progress_only_on_terminal(
     assert "results verified" not in swarm("results").err  # printed rows replace the progress bar
 
 
+@pytest.mark.slow
 def test_slow_root_does_not_block_progress_exit(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     baseline = Baseline()
     requested, release = threading.Event(), threading.Event()

@@ -15,6 +15,8 @@ from swarm.errors import ConfigurationError
 from swarm.functions.distributions import list_installed
 from tests.swarm.code.projects import collect, install, list_paths, list_pins
 
+pytestmark = pytest.mark.slow
+
 
 def test_installed_versions_are_locked_with_their_hashes(project, index, monkeypatch):
     digest = index.add("tinymath", "1.0")

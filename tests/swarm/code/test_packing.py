@@ -11,6 +11,7 @@ import pytest
 from harness.package_index import write_files
 from swarm.errors import ConfigurationError
 from swarm.privacy.files import find_secret_files
+from tests.seeds import list_seeds
 from tests.swarm.code.projects import collect, git, install, list_paths, list_pins
 
 KEY = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64
@@ -134,7 +135,8 @@ def test_files_in_hidden_directories_are_not_sent(project):
         collect(project, {}, ".aws")
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.git
+@pytest.mark.parametrize("seed", list_seeds(25, in_ci=10))
 def test_ignored_files_are_those_that_git_ignores(project, seed):
     rng = random.Random(seed)
     directories = ["", "a/", "b/", "a/b/", "a/prod/", "b/prod/", "a/b/my dir/"]
@@ -154,6 +156,7 @@ def test_ignored_files_are_those_that_git_ignores(project, seed):
     assert list_paths(collect(project, {}, "data")) == sorted({"job.py", *files}.difference(ignored))
 
 
+@pytest.mark.git
 @pytest.mark.parametrize("place", ["repository", "no repository", "no git"])
 def test_a_negated_directory_does_not_expose_its_ignored_files(project, monkeypatch, place):
     if place == "repository":
@@ -213,6 +216,7 @@ def test_an_installed_project_keeps_its_credentials(project):
     assert not any(b"planted" in content for content in bundle.contents.values())
 
 
+@pytest.mark.git
 def test_links_and_global_rules_count_in_another_users_repository(project, monkeypatch):
     git(project, "init")
     monkeypatch.setenv("GIT_TEST_ASSUME_DIFFERENT_OWNER", "1")

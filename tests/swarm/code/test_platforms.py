@@ -56,6 +56,7 @@ def format_pylock(name, tag, heading=""):
     return f'{heading}\n[[packages]]\nname = "{name}"\nversion = "1.0"\nwheels = [{wheel}]'
 
 
+@pytest.mark.slow
 def test_only_a_mac_installs_an_unused_package_for_macos(project, index, collect_on_mac):
     index.add("cocoa", "1.0", tag=MAC)
     lock(project, "cocoa", "tinymath")
@@ -69,6 +70,7 @@ def test_an_unused_package_for_another_python_is_left_out(project):
     assert list_installs(bundle) == []
 
 
+@pytest.mark.slow
 def test_an_accelerator_for_macos_counts_as_lacking(project, index, collect_on_mac):
     index.add("metal", "1.0", tag=MAC, **COMPILED)
     install(project, "metal", "1.0", **COMPILED)
@@ -79,6 +81,7 @@ def test_an_accelerator_for_macos_counts_as_lacking(project, index, collect_on_m
         collect_on_mac({"job.py": "import metal"})
 
 
+@pytest.mark.slow
 def test_a_scripts_compiled_dependency_without_a_wheel_is_named(project, index):
     index.add_source("native", "1.0")
     install(project, "native", "1.0", **COMPILED)
@@ -87,6 +90,7 @@ def test_a_scripts_compiled_dependency_without_a_wheel_is_named(project, index):
     assert bundle.dependencies.warnings[0].startswith("Workers will lack native 1.0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_wheel", [True, False], ids=["conflict", "no wheel"])
 def test_what_only_linux_needs_is_locked_or_named(project, index, collect_on_mac, has_wheel):
     requires = ["tinymath>=2", "inotify; sys_platform == 'linux'", "fuse; sys_platform == 'linux' and extra == 'all'"]
@@ -110,6 +114,7 @@ def test_a_lock_file_of_one_platform_gets_the_wheels_for_linux(project, index, c
     assert (list_installs(bundle), bundle.dependencies.warnings) == (["native"], ())
 
 
+@pytest.mark.slow
 def test_a_wheel_from_a_url_is_sent_if_the_program_uses_it(project, index):
     private = Index(project.parent / "private")
     private.add("model", "1.0")
@@ -128,6 +133,7 @@ def test_a_lock_file_for_another_python_is_named(project):
     assert warning == f"pylock.toml is for Python ==3.10.*, but is installed for {OWN_PYTHON}."
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ["trusted-host", "cert"])
 def test_pips_trust_in_an_index_applies(project, index, monkeypatch, setting):
     server_context, _ = certificate(project.parent, "127.0.0.1", is_ca=False)
@@ -141,6 +147,7 @@ def test_pips_trust_in_an_index_applies(project, index, monkeypatch, setting):
     assert (list_installs(bundle), bundle.dependencies.warnings) == (["tinymath"], ())
 
 
+@pytest.mark.slow
 def test_pips_links_are_a_last_resort(project, index, monkeypatch):
     """What can be sent as it is installed needs no settings on the workers."""
     private = Index(project.parent / "private")
@@ -152,6 +159,7 @@ def test_pips_links_are_a_last_resort(project, index, monkeypatch):
     assert (list_installs(bundle), [one.name for one in bundle.dependencies.as_files]) == (["native"], ["pure"])
 
 
+@pytest.mark.slow
 def test_pips_links_replace_an_index_that_it_does_not_use(project, index, monkeypatch):
     install(project, "tinymath", "1.0")
     with IndexServer(index) as server:

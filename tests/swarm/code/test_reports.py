@@ -40,6 +40,7 @@ def encode(observations, python=OWN_PYTHON):
     return msgspec.json.encode({"environment": {"python": python, "observations": observations}}).decode()
 
 
+@pytest.mark.slow
 def test_a_report_adds_only_lock_entries_of_installed_releases(project, index):
     install(project, "tinyfast", "1.0", requires=["unpublished"])
     install(project, "unpublished", "1.0")
@@ -54,6 +55,7 @@ def test_a_report_adds_only_lock_entries_of_installed_releases(project, index):
     assert sys.modules.keys().isdisjoint(names)
 
 
+@pytest.mark.slow
 def test_a_call_is_repeated_once_and_only_for_the_missing_package(project, index):
     install(project, "tinyfast", "1.0")
     install(project, "tinymath", "1.0")
@@ -63,6 +65,7 @@ def test_a_call_is_repeated_once_and_only_for_the_missing_package(project, index
     assert not job.fail([("module", "tinyfast")], "FeatureNotFound: install tinyfast")
 
 
+@pytest.mark.slow
 def test_a_report_stays_text_and_its_warnings_are_bounded(project, caplog):
     job = Job(project)
     names = [
@@ -104,6 +107,7 @@ def test_another_version_of_python_is_named_once(project, caplog):
     assert "requires-python excludes 3.14" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_renewed_bundle_has_a_new_version_with_the_same_code_and_packages(project, index):
     install(project, "tinyfast", "1.0")
     job = Job(project)

@@ -190,6 +190,7 @@ def test_readable_profile_warns_and_remote_text_is_sanitised(
     assert _line(lines, "API").endswith(r"(swarm swarm-\u001b[2J\none)")
 
 
+@pytest.mark.slow
 def test_stopped_root_is_not_contacted_if_logged_in_elsewhere(
     doctor: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -211,6 +212,7 @@ def test_stopped_root_is_not_contacted_if_logged_in_elsewhere(
     assert (code, closed_url in _line(lines, "API")) == (1, True)
 
 
+@pytest.mark.slow
 def test_stopped_root_reports_task_counts(tmp_path: Path, capsys: pytest.CaptureFixture[str], doctor: Doctor) -> None:
     del doctor  # needed only for its isolated directories
     (tmp_path / "swarm.json").write_text(json.dumps({"network_id": "one", "name": "one"}))
@@ -226,6 +228,7 @@ def test_stopped_root_reports_task_counts(tmp_path: Path, capsys: pytest.Capture
     assert _line(capsys.readouterr().out.splitlines(), "ledger").startswith("✗ wrong")
 
 
+@pytest.mark.slow
 def test_each_peer_has_a_discovery_method(tmp_path: Path, capsys: pytest.CaptureFixture[str], doctor: Doctor) -> None:
     del doctor  # needed only for its isolated directories
     (tmp_path / "swarm.json").write_text(json.dumps({"network_id": "one", "name": "one"}))

@@ -143,6 +143,7 @@ def create_pickler():
     return CallPickler(SimpleNamespace(add_called=id, pickle_part=pickle_part), Parts(), None, is_joblib=False)
 
 
+@pytest.mark.slow
 def test_the_own_lane_gives_the_values_of_python(tmp_path):
     (tmp_path / "main.py").write_text(PROGRAM)
     expected, _ = run(tmp_path, sys.executable)
@@ -151,11 +152,13 @@ def test_the_own_lane_gives_the_values_of_python(tmp_path):
     assert run(tmp_path, *SWARM)[0] == expected
 
 
+@pytest.mark.slow
 def test_a_worker_runs_the_hooks_of_results_once_after_the_last_call(tmp_path):
     (tmp_path / "main.py").write_text(ON_WORKER)
     assert run(tmp_path, sys.executable)[0] == 3 * [[1, 3]]
 
 
+@pytest.mark.slow
 def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     (tmp_path / "main.py").write_text(RESUMED)
     for number in range(6):
@@ -167,6 +170,7 @@ def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     assert "Reusing 3 of 6 results;" in messages
 
 
+@pytest.mark.slow
 def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
     (tmp_path / "main.py").write_text(LOADED)
     run(tmp_path, *SWARM, "--resume")
@@ -175,6 +179,7 @@ def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
     assert "Reused the results of 24 of 24 calls." in messages
 
 
+@pytest.mark.slow
 def test_only_whole_chunks_of_an_older_version_are_reused(tmp_path):
     (tmp_path / "main.py").write_text(OLDER_JOURNAL + RESUMED)
     for number in range(5):

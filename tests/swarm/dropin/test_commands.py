@@ -111,6 +111,7 @@ def test_only_the_options_that_ignore_variables_change():
     assert allow_variables(["-E", "-Es", "-I", "-Wignore::ImportWarning"]) == ["-s", "-sP", "-Wignore::ImportWarning"]
 
 
+@pytest.mark.slow
 def test_a_linked_command_runs_in_its_own_environment(swarm, directory, tmp_path):
     venv.create(tmp_path / "own", symlinks=True)
     script = write_program(tmp_path / "own/bin/tool", f"#!{tmp_path}/own/bin/python -E{REPORT}")
@@ -131,12 +132,14 @@ def test_an_interpreter_in_place_of_the_script_is_explained(swarm, name):
     assert "is an interpreter" in " ".join(done.stderr.split())
 
 
+@pytest.mark.slow
 def test_a_script_with_the_name_of_an_interpreter_runs(swarm, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", os.path.dirname(sys.executable))
     (tmp_path / "hello-python").write_text("print('hello')")
     assert swarm("python", str(tmp_path / "hello-python")).stdout == "hello\n"
 
 
+@pytest.mark.slow
 def test_a_command_with_an_old_interpreter_runs_plainly(swarm, directory):
     python = write_program(directory / "python3.8", '#!/bin/sh\n[ "$1" = -E ] && echo 3.8 && exit\necho "$@"; exit 7')
     script = write_program(directory / "tool", f"#!{python} -s\n")
@@ -164,6 +167,7 @@ def test_a_mistaken_command_line_gets_advice(swarm, directory, line, advice):
     assert advice in done.stderr
 
 
+@pytest.mark.slow
 def test_an_option_after_the_script_is_pointed_out(swarm, directory):
     (directory / "python").symlink_to(sys.executable)
     Path("plain.py").write_text("")

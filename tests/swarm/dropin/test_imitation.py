@@ -252,6 +252,7 @@ def run(directory, *arguments):
     return json.loads(done.stdout)
 
 
+@pytest.mark.slow
 def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_path):
     write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": SETTINGS})
     assert run(tmp_path, "main.py") == {
@@ -275,6 +276,7 @@ def test_the_changes_of_the_program_are_found_but_not_those_of_the_library(tmp_p
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["main.py"], ["-c", EFFECTS, "argument"]], ids=["script", "command"])
 def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, arguments):
     write_files(tmp_path, {"main.py": EFFECTS})
@@ -286,6 +288,7 @@ def test_effects_include_those_of_callees_but_not_local_variables(tmp_path, argu
     }
 
 
+@pytest.mark.slow
 def test_values_show_the_changes_that_no_statement_names_and_only_published_texts_are_sent(tmp_path):
     write_files(tmp_path, {"site-packages/lib.py": LIBRARY, "main.py": VALUES})
     sent = ["lib.LIMIT", "lib.MODES quiet", "lib.OPTIONS nested depth", "lib.OPTIONS style", "reprlib.aRepr.maxlist"]
@@ -293,6 +296,7 @@ def test_values_show_the_changes_that_no_statement_names_and_only_published_text
     assert run(tmp_path, "main.py") == dict.fromkeys(sent, False) | dict.fromkeys(secret, True)
 
 
+@pytest.mark.slow
 def test_only_the_classes_that_a_library_may_keep_elsewhere_stay_here(tmp_path):
     write_files(tmp_path, {"site-packages/lib.py": CLASS_LIBRARY, "main.py": CLASSES})
     remedy = "To let workers help, move {} to a module, and import it from there."
@@ -319,6 +323,7 @@ print(json.dumps([one.cause for one in obstacles]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "is_refused"),
     [("LEXERS[0]", True), ("lambda: LEXERS", True), ("(lambda: PythonLexer(), JsonLexer(), HTTPStatus.OK)", False)],

@@ -82,6 +82,7 @@ def test_pop_continues_after_the_last_popped_member(kind):
         assert [new.pop() for _ in range(count)] == [old.pop() for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(20, 200), (200, 2)])
 def test_a_set_may_be_resized_wherever_another_thread_could_run(before, after):
     def resize(_frame, _event, _argument):

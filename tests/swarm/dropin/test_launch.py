@@ -55,6 +55,7 @@ def test_a_forgotten_host_is_not_reported_as_a_missing_script(run):
     assert "expected a host's name before the script" in run("", "--on", exit_code=2)
 
 
+@pytest.mark.slow
 def test_a_late_module_gets_our_packages_and_the_program_keeps_its_own(run):
     source = """
         import sys, threading
@@ -72,6 +73,7 @@ def test_a_late_module_gets_our_packages_and_the_program_keeps_its_own(run):
     assert run(source) == "program program set()"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["spawn", "forkserver", "fork"])
 @pytest.mark.parametrize("own_module", ["helpers", "email"])
 def test_a_reference_is_loaded_by_any_child(run, tmp_path, method, own_module):
@@ -94,6 +96,7 @@ def test_a_reference_is_loaded_by_any_child(run, tmp_path, method, own_module):
     assert run(source) == "a-b program program"
 
 
+@pytest.mark.slow
 def test_a_fork_waits_for_a_late_module(run):
     source = """
         import os, sys, threading
@@ -112,12 +115,14 @@ def test_a_fork_waits_for_a_late_module(run):
     assert run(source) == "True swarm.errors"
 
 
+@pytest.mark.slow
 def test_every_late_module_is_listed():
     sources = (file.read_text() for file in Path(swarm.__file__).parent.rglob("*.py"))
     names = {name for source in sources for name in re.findall(r'\bload\("(swarm\.[\w.]+)"\)', source)}
     assert names <= set(LATE_MODULES)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="conda-forge's builds of Python lack os.pidfd_open")
 def test_the_broker_sleeps_until_it_is_needed_and_ends_with_the_program(run):
     source = """
@@ -135,6 +140,7 @@ def test_the_broker_sleeps_until_it_is_needed_and_ends_with_the_program(run):
     assert run(source) == "False"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "variable", "expected"),
     [
@@ -150,6 +156,7 @@ def test_the_choice_of_local_calls_reaches_the_pools(run, options, variable, exp
     assert run(PRINT_CHOICE, *options, SWARM_WITH_LOCAL=variable) == expected
 
 
+@pytest.mark.slow
 def test_a_program_runs_plainly_if_the_cache_cannot_be_written(run, tmp_path):
     source = "import multiprocessing, sys; sys.exit(sum(multiprocessing.Pool(1).map(abs, [-3, 4])))"
     home = f"{tmp_path}/main.py"  # permissions would not stop root
@@ -158,12 +165,14 @@ def test_a_program_runs_plainly_if_the_cache_cannot_be_written(run, tmp_path):
         assert "cannot use workers" in run(source, *options, exit_code=2, XDG_CACHE_HOME=home)
 
 
+@pytest.mark.slow
 def test_a_program_runs_plainly_if_the_cache_is_damaged(run, tmp_path):
     run("")
     next(tmp_path.glob(".cache/task-swarm/runtimes/*/swarm")).unlink()
     assert run("raise SystemExit(7)", exit_code=7).count("The program runs as under python, because") == 1
 
 
+@pytest.mark.slow
 def test_conflicting_or_invalid_choices_are_refused(run):
     assert "only one of" in run("", "--local", "--with-local", exit_code=2)
     assert "SWARM_WITH_LOCAL must be" in run("", exit_code=2, SWARM_WITH_LOCAL="always")
@@ -174,6 +183,7 @@ def test_an_option_that_hides_the_drop_ins_is_refused(run, flags):
     assert "would keep the pools from being replaced" in run("", *flags.split(), exit_code=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restart", ["execv(python, arguments)", "execle(python, *arguments, os.environ)"])
 def test_a_program_that_restarts_itself_keeps_the_drop_ins(run, restart):
     source = f"""
@@ -236,6 +246,7 @@ def test_the_command_imports_no_slow_module():
     assert modules.isdisjoint({"hashlib", "pathlib", "shutil", "socket", "subprocess", "tempfile"})
 
 
+@pytest.mark.slow
 def test_the_light_modules_import_only_a_few_packages():
     modules = list_imports(*LIGHT_MODULES)
     assert list_packages(modules) <= {

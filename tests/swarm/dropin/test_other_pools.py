@@ -10,6 +10,8 @@ import pytest
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 BIN = Path(sys.executable).parent
 #: With a root that never answers, the own lane runs all calls.
 LOGIN = {"SWARM_URL": "http://127.0.0.1:9", "SWARM_KEY": "none"}

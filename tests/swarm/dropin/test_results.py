@@ -102,6 +102,7 @@ def test_long_chain_of_objects_arrives():
     assert unpack(pack(head)).next.index == 1998
 
 
+@pytest.mark.slow
 def test_scipy_results_arrive_unchanged():
     from scipy import integrate, optimize, stats
 
@@ -114,6 +115,7 @@ def test_scipy_results_arrive_unchanged():
     assert unpack(pack(solution)).sol(0.5) == solution.sol(0.5)
 
 
+@pytest.mark.slow
 def test_fitted_estimators_predict_the_same():
     from sklearn.calibration import CalibratedClassifierCV
     from sklearn.decomposition import PCA
@@ -149,6 +151,7 @@ def test_unsupported_result_is_named(value, problem):
     check_unsupported(value, problem)
 
 
+@pytest.mark.slow
 def test_unsupported_estimator_is_named():
     from sklearn.linear_model import Ridge
     from sklearn.pipeline import make_pipeline
@@ -246,6 +249,7 @@ def test_sparse_matrix_keeps_wide_indices():
     assert unpack(pack(matrix)).indices.dtype == "i8"
 
 
+@pytest.mark.slow
 def test_damaged_results_raise_only_malformed_input():
     command = tied([sys.executable, "-m", result_samples.__name__, "1", "10000"])
     assert 500 < int(subprocess.check_output(command, timeout=TEST_TIMEOUT_S)) < 9000

@@ -29,6 +29,7 @@ def digest(source):
     return sharing.digest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["[1]", "([1],)", "Box(1)", "random.Random(1)", "numpy.ones(2)"])
 @pytest.mark.parametrize(
     "holder",
@@ -65,6 +66,7 @@ def test_the_rest_of_the_program_makes_no_difference(statement):
     assert digest(source) == digest(source + statement)
 
 
+@pytest.mark.slow
 def test_what_a_class_omits_from_its_pickles_makes_no_difference():
     source = "B = []; A = Cached([B]); A.cache = "
     assert digest(source + "None") == digest(source + "[[], B]")

@@ -102,6 +102,7 @@ def run_program(directory, program, library=""):
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_indirect_uses_of_globals_work_as_after_a_fork(tmp_path):
     library = "class Model:\n  def predict(self): return 'original'"
     assert run_program(tmp_path, PROGRAM, library) == [
@@ -112,6 +113,7 @@ def test_indirect_uses_of_globals_work_as_after_a_fork(tmp_path):
     ]
 
 
+@pytest.mark.slow
 def test_a_function_keeps_its_file_name_and_can_use_eval_beside_a_global_pool(tmp_path):
     program = """
 import concurrent.futures, sender, sys
@@ -124,6 +126,7 @@ sys.pool.run()
     assert run_program(tmp_path, program) == [f"2 {tmp_path / 'program.py'}"]
 
 
+@pytest.mark.slow
 def test_options_of_libraries_are_sent_once_and_a_disk_cache_stays_here(tmp_path):
     program = """
 import joblib, numpy, pandas, sender
@@ -140,6 +143,7 @@ pool.add(lambda: cached())
     assert run_program(tmp_path, program) == ["[0.33] raise", "None ignore", "a joblib.Memory cache (cached)"]
 
 
+@pytest.mark.slow
 def test_a_later_layer_keeps_the_warning_filters_of_an_initializer(tmp_path):
     program = """
 import sender, warnings
@@ -152,6 +156,7 @@ pool.run()
     assert run_program(tmp_path, program) == ["error"]
 
 
+@pytest.mark.slow
 def test_names_imported_from_mpmath_share_its_context(tmp_path):
     context = """
 import sys, types
@@ -177,6 +182,7 @@ pool.run()
     assert run_program(tmp_path, program) == ["100 None 9 9"]
 
 
+@pytest.mark.slow
 def test_a_nested_class_keeps_its_qualified_name(tmp_path):
     program = """
 import sender
@@ -205,6 +211,7 @@ pool.run()
     assert run_program(tmp_path, program) == ["__main__ list[Tree] | int Pair[int] True"]
 
 
+@pytest.mark.slow
 def test_a_model_keeps_its_validators(tmp_path):
     program = """
 import pydantic, sender
@@ -221,6 +228,7 @@ pool.run()
     assert run_program(tmp_path, program) == ["low=9"]
 
 
+@pytest.mark.slow
 def test_quoted_annotations_bring_their_types_but_no_data(tmp_path):
     program = """
 import sender, typing
@@ -235,6 +243,7 @@ pool.run()
     assert run_program(tmp_path, program) == ["list[str] False"]
 
 
+@pytest.mark.slow
 def test_classes_that_running_the_script_would_duplicate_are_found(tmp_path):
     program = """
 import enum, sender, struct

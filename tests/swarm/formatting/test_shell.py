@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ FRAGMENTS = (*"-@~=*!'\"\\ \n\t\r\x1b\x9b\u202eé7", "--", "-h", "--help", "--al
 TEXTS = st.lists(st.sampled_from(FRAGMENTS), max_size=5).map("".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None)
 @given(TEXTS)
 @example("--")

@@ -42,6 +42,7 @@ def run_on_terminal(*command: str | Path, **variables: str) -> str:
     return output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [("-e", "x=json:title"), ("-e", "x=json:title", "-f", "csv"), ("-e", "x=json:title", "-f", "jsonl"), ()],
@@ -59,6 +60,7 @@ def test_every_program_escapes_its_errors(program: str, encoding: str) -> None:
     assert SHOWN in run_on_terminal(PROGRAMS / program, f"--{HOSTILE}", PYTHONIOENCODING=encoding)
 
 
+@pytest.mark.slow
 def test_styled_output_keeps_its_colours_and_escapes_its_text() -> None:
     script = """
 import logging, sys
@@ -93,6 +95,7 @@ raise ValueError(text)
     assert r"\u001b[" not in output
 
 
+@pytest.mark.slow
 def test_rows_are_escaped_on_a_terminal_but_not_in_a_pipe() -> None:
     script = """
 import sys

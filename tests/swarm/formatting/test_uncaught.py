@@ -7,6 +7,8 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = r"""
 import pathlib, sys, threading
 from swarm.api.results import Result

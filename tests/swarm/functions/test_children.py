@@ -31,6 +31,8 @@ from swarm.wire.workers import NO_RESOURCES, Resources
 from tests.process_state import Baseline, list_processes
 from tests.swarm.worker.test_parts import grant
 
+pytestmark = pytest.mark.slow
+
 SAMPLES = str(Path(__file__).with_name("samples.py"))
 ONE_FUNCTION = "import swarm\n@swarm.task\ndef one():\n    return 1\n"
 

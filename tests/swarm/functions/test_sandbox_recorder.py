@@ -57,6 +57,7 @@ def depends(uses, index, use, path):
     return not set(uses.list_keys(index)).isdisjoint(list_covering_keys(use, bytes(path)))
 
 
+@pytest.mark.slow
 def test_each_way_to_use_a_file_is_recorded(record, tmp_path):
     calls = [
         ("open('data/a')", Use.READ, "data/a"),
@@ -100,11 +101,13 @@ def test_commands_and_scripts_are_recorded(record, tmp_path, script):
     assert {key: [index for index in range(4) if key in uses.list_keys(index)] for key in expected} == expected
 
 
+@pytest.mark.slow
 def test_some_programs_use_the_times_of_their_files(record, tmp_path):
     uses = record("os.system('cat data/a')", "os.system('tar cf /dev/null data/b')")
     assert [depends(uses, 1, Use.STATUS, tmp_path / name) for name in ("data/a", "data/b")] == [False, True]
 
 
+@pytest.mark.slow
 def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):
     write_files(tmp_path, {f"data/many/{number}": "" for number in range(1100)})
     uses = record("[open(f'data/many/{number}').close() for number in range(1100)]", "os.system('ls data/m*y/ >&2')")
@@ -112,6 +115,7 @@ def test_a_busy_directory_is_watched_again_after_the_call(record, tmp_path):
     assert [depends(uses, index, Use.LISTED, tmp_path / "data/many/new") for index in (0, 1)] == [False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -131,6 +135,7 @@ def test_a_worker_takes_at_most_half_of_its_owners_watches():
     assert all(0 < share_watches(count) * count <= limit / 2 for count in (1, 96, 1000))
 
 
+@pytest.mark.slow
 def test_a_process_keeps_to_its_share_of_the_watches(record, monkeypatch):
     monkeypatch.setenv(WATCHES_VARIABLE, "4")
     assert record("os.mkdir('data/first')", "os.rmdir('data/first')", "os.mkdir('data/second')") is not None

@@ -22,6 +22,8 @@ from swarm.content.environment import Kind
 from swarm.functions.identities import identify_machine
 from swarm.functions.in_place import IN_PLACE_VARIABLE
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """
 import ctypes, json, msgspec, os, pathlib, signal, socket, sqlite3, subprocess, sys, tempfile, time
 from swarm.content.environment import Clearance

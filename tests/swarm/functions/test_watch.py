@@ -17,6 +17,8 @@ from swarm.functions.watch import CHECK_INTERVAL_S, Limits, ProcessTree
 from swarm.wire.workers import Resources
 from tests.swarm.functions.test_children import failure_of, open_caller, wait_until
 
+pytestmark = pytest.mark.slow
+
 MB = 1_000_000
 LIMITS = Limits(memory_bytes=300 * MB)
 FUNCTIONS = """
@@ -158,6 +160,7 @@ async def test_descendants_count_and_are_killed(tmp_path, module, command):
         await wait_until(lambda: has_exited(int(report.read_text())))
 
 
+@pytest.mark.sandbox
 def test_tree_includes_processes_in_another_pid_namespace():
     command = ["unshare", "--user", "--pid", "--fork", "setsid", sys.executable, "-c", "print(flush=True); input()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as launcher:

@@ -75,6 +75,7 @@ def test_arbitrary_bytes_parse_to_text_without_controls_or_none(properties: dict
     assert not {unicodedata.category(character) for character in text} & {"Cc", "Cs", "Zl", "Zp"}
 
 
+@pytest.mark.netns
 def test_advertisement_leads_to_an_address_that_the_worker_can_use() -> None:
     with new_internet() as internet:
         root = internet.add_host("root")

@@ -108,6 +108,7 @@ async def test_missing_leaf_raises_instead_of_truncating() -> None:
             await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=20)
 
 
+@pytest.mark.slow
 async def test_late_blocks_do_not_penalise_sender() -> None:
     dag = build(os.urandom(10_000_000))
     first_leaf = next(cid for cid in dag.blocks if cid != dag.root)
@@ -264,6 +265,7 @@ async def test_unauthorised_peers_do_not_displace_authorised_ones(monkeypatch: p
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
+@pytest.mark.slow
 async def test_stalled_reader_does_not_block_other_peers() -> None:
     content = {raw_cid(block): block for block in (os.urandom(1_000_000) for _ in range(8))}
     async with open_pair(content, serve_to="any") as (root, alice), open_untrusted_host() as mallory:
@@ -341,6 +343,7 @@ async def test_wants_over_limit_are_rejected_immediately(monkeypatch: pytest.Mon
         assert len(await fetch(alice.id, [*blocks][10:], timeout_s=TEST_TIMEOUT_S)) == 5
 
 
+@pytest.mark.slow
 async def test_blocks_in_flight_are_limited_and_stalled_readers_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_BLOCKS_IN_FLIGHT", 3)
     monkeypatch.setattr("swarm.peer.block_server.WRITE_TIMEOUT_S", 1.0)

@@ -28,6 +28,7 @@ def contents(number: int, size_bytes: int = 300_000) -> dict[Cid, bytes]:
     return {raw_cid(block): block for block in (os.urandom(size_bytes) for _ in range(number))}
 
 
+@pytest.mark.slow
 async def test_blocks_are_collected_from_several_peers() -> None:
     blocks = contents(6)
     cids = [*blocks, raw_cid(b"nobody has it")]
@@ -40,6 +41,7 @@ async def test_blocks_are_collected_from_several_peers() -> None:
         assert await root.find_blocks(cids, timeout_s=TEST_TIMEOUT_S) == blocks
 
 
+@pytest.mark.slow
 async def test_unconnected_provider_is_found_through_dht() -> None:
     blocks = contents(1)
     (cid,) = blocks

@@ -78,6 +78,7 @@ async def test_unvouched_private_address_is_not_dialled() -> None:
         assert trap.connections == 1
 
 
+@pytest.mark.slow
 async def test_unreachable_peer_is_dialled_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
     alice = dialer()
     address = Multiaddr("/ip4/8.8.8.8/tcp/4001")

@@ -6,6 +6,7 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
+import pytest
 import trio
 from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
@@ -66,6 +67,7 @@ def provider_at(address: str, number: int = 0) -> Message.Peer:
     return Message.Peer(id=b"\x00\x04%04d" % number, addrs=[Multiaddr(address).to_bytes()])
 
 
+@pytest.mark.slow
 async def test_workers_discover_each_other_and_gossip_after_root_stops() -> None:
     async with (
         open_peer(config("second root", dht=True, dht_interval_s=0.2)) as second,
@@ -85,6 +87,7 @@ async def test_workers_discover_each_other_and_gossip_after_root_stops() -> None
                 assert (await worker.announcements.receive()).seq == 4
 
 
+@pytest.mark.slow
 async def test_new_peer_runs_discovery_immediately() -> None:
     async with open_peer(config("root", dht=True)) as root, open_peer(member(root, dht_interval_s=60)) as alice:
         await eventually(lambda: provided(alice))
@@ -103,6 +106,7 @@ async def test_tag_is_advertised_again_after_reconnect() -> None:
         await eventually(lambda: str(alice.id) in records.get(key, {}))
 
 
+@pytest.mark.slow
 async def test_peers_of_another_tag_are_not_found() -> None:
     async with (
         open_peer(config("root", dht=True)) as root,
@@ -130,6 +134,7 @@ async def test_dead_provider_is_not_redialled_every_round() -> None:
         assert trap.connections == 1
 
 
+@pytest.mark.slow
 async def test_lookup_excludes_local_peer() -> None:
     async with (
         open_peer(config("root", dht=True)) as root,
@@ -144,6 +149,7 @@ async def test_lookup_excludes_local_peer() -> None:
         assert alice.id not in providers
 
 
+@pytest.mark.slow
 async def test_invalid_peer_id_in_response_does_not_abort_round() -> None:
     invalid = ProviderRecord(PeerInfo(ID(b""), [Multiaddr("/ip4/127.0.0.1/tcp/1")]))
     async with open_peer(config("root", dht=True)) as root:
@@ -159,6 +165,7 @@ async def test_invalid_peer_id_in_response_does_not_abort_round() -> None:
         assert not [line for line in logs if line["event"] == "dht_round_failed"]
 
 
+@pytest.mark.slow
 async def test_idle_rounds_keep_their_interval_and_only_ask_for_providers() -> None:
     async with (
         open_server() as (server, requests),
@@ -208,6 +215,7 @@ async def test_unreachable_providers_are_listed_but_do_not_displace_the_only_ser
         assert len(found) == len(providers)
 
 
+@pytest.mark.slow
 async def test_peer_is_unlisted_only_after_it_leaves() -> None:
     async with open_peer(config("root", dht=True, dht_interval_s=0.05)) as root, open_peer(member(root)) as alice:
         store = rendezvous_of(root)._dht.provider_store

@@ -17,6 +17,7 @@ from swarm.peer.node import open_peer
 FRAMES = 150
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", PROTOCOL_FRAMES)
 async def test_mutated_frames_do_not_crash_node(protocol: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.reputation.LIMIT", float("inf"))  # keep the sender from being blocked

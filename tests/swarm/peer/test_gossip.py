@@ -164,6 +164,7 @@ async def test_sequence_gap_and_new_epoch_are_counted() -> None:
         assert relay.alice.gaps == 2
 
 
+@pytest.mark.slow
 async def test_full_channel_drops_oldest_and_counts_gaps() -> None:
     async with open_peer(config("root")) as root:
         changes = {"roots": frozenset({root.id}), "bootstrap": root.addrs}
@@ -190,6 +191,7 @@ async def test_set_roots_replaces_trusted_roots() -> None:
         assert await next_seq(relay.alice) == 2
 
 
+@pytest.mark.slow
 async def test_flood_of_forgeries_blocks_sender() -> None:
     mallory = create_new_key_pair(seed_of("mallory"))
     async with open_relay() as relay:
@@ -201,6 +203,7 @@ async def test_flood_of_forgeries_blocks_sender() -> None:
         await eventually(lambda: relay.id not in relay.alice.peers())
 
 
+@pytest.mark.slow
 async def test_few_rejected_messages_do_not_block_relay() -> None:
     unknown_root = create_new_key_pair(seed_of("a root we don't know yet"))
     async with open_relay() as relay:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from types import SimpleNamespace
 
+import pytest
 import trio
 from libp2p.crypto.ed25519 import create_new_key_pair
 
@@ -72,6 +73,7 @@ async def test_one_unreachable_peer_is_tried_less_and_less_often(autojump_clock)
     assert 7 <= len(relay.circuits) <= 8
 
 
+@pytest.mark.slow
 async def test_departed_peers_do_not_use_up_the_attempts(autojump_clock):
     relay = FakeRelay(departed=PEERS[1:])
     await discover_for_an_hour(relay, PEERS)

@@ -62,13 +62,13 @@ class Rpc:
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rpc]:
+def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Rpc]:
     with running_kubo(tmp_path_factory.mktemp("kubo") / "repository", routing="dhtserver") as daemon:
         yield Rpc(daemon)
 
 
 @pytest.fixture(scope="module")
-def closed_kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rpc]:
+def closed_kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Rpc]:
     repository = tmp_path_factory.mktemp("closed kubo") / "repository"
     repository.mkdir()
     (repository / "swarm.key").write_text(f"/key/swarm/psk/1.0.0/\n/base16/\n{KEY.hex()}\n")
@@ -240,6 +240,7 @@ async def test_unconnected_kubo_finds_periodically_advertised_result(kubo: Rpc, 
                 assert await second.call("cat", dag.root) == content
 
 
+@pytest.mark.kubo
 async def test_bootstrap_kubo_without_dht_is_logged_once_and_not_queried(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -28,6 +28,8 @@ exec "$@"
 """
 
 
+@pytest.mark.kubo
+@pytest.mark.netns
 def test_discovery_in_network_namespace(request: pytest.FixtureRequest) -> None:
     inside = Path(__file__).with_name("in_a_namespace.py")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(inside)]

@@ -157,6 +157,7 @@ async def test_closed_peer_raises_closed_error() -> None:
     assert alice.peers() == ()
 
 
+@pytest.mark.slow
 async def test_cancellation_during_startup_leaks_no_sockets() -> None:
     baseline = Baseline()
     with trio.fail_after(2 * SHUTDOWN_BUDGET_S):
@@ -167,6 +168,7 @@ async def test_cancellation_during_startup_leaks_no_sockets() -> None:
     assert baseline.list_new_sockets() == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["left", "cancelled"])
 async def test_shutdown_is_prompt_and_leaks_no_sockets_or_threads(how: str) -> None:
     baseline = Baseline()

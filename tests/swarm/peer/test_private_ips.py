@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 
+import pytest
+
 from harness.peers import config, connect, eventually, open_host
 from swarm.cli.worker.display import describe_out_of_reach
 from swarm.peer.addresses import Multiaddr
@@ -23,6 +25,7 @@ SEEN_AT = {
 }
 
 
+@pytest.mark.slow
 async def test_root_tells_only_private_members_about_other_private_members():
     peers = {}
 

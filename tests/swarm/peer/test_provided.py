@@ -111,6 +111,7 @@ def advertise_due(schedule: Provided, now: float) -> list[Cid]:
 # With real peers
 
 
+@pytest.mark.slow
 async def test_peer_finds_provider_and_fetches_result() -> None:
     content = bytes(3_000_000)
     dag = build(content)
@@ -126,6 +127,7 @@ async def test_peer_finds_provider_and_fetches_result() -> None:
         assert await bob.fetch(alice.id, dag.root, max_bytes=len(content)) == content
 
 
+@pytest.mark.slow
 async def test_content_is_advertised_again_after_root_restart() -> None:
     blocks = {CIDS[0]: b"content 0"}
     async with open_peer(config("root", dht=True)) as root:

@@ -44,6 +44,7 @@ async def test_peers_with_same_key_exchange_gossip() -> None:
                 assert (await alice.announcements.receive()).seq == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_key", [None, seed_of("another key")], ids=["no key", "another key"])
 async def test_peer_without_key_cannot_connect(other_key: bytes | None) -> None:
     async with open_peer(config("root", psk=KEY)) as root, open_peer(config("mallory", psk=other_key)) as mallory:

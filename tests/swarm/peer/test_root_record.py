@@ -14,6 +14,8 @@ from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest
 from swarm.protocol.signing import peer_id_from_seed
 from tests.swarm.peer.test_discovery import rendezvous_of
 
+pytestmark = pytest.mark.slow
+
 ROOT = seed_of("root")
 KEY_ID = peer_id_from_seed(ROOT)
 OLD = RootRecord(("https://old.example",), ROOT, 0)

@@ -188,6 +188,7 @@ def test_callbacks_that_raise_leave_no_future_waiting(pool, client):
     assert not wait(futures, TEST_TIMEOUT_S).not_done
 
 
+@pytest.mark.slow
 def test_calls_that_accumulate_are_sent_together(pool, client):
     pool.submit(identity, 0)
     assert client.next_batch() == [0]
@@ -314,7 +315,7 @@ class FrozenClient(FakeClient):
         self.unblock()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_finished_pool_closes_without_the_root(caplog):
     client = FrozenClient()
     client.permits.release()
@@ -595,6 +596,7 @@ def test_repeated_argument_is_shared_unless_the_root_is_too_old(pool, client, si
     assert not client.tasks[-1].requires.labels
 
 
+@pytest.mark.slow
 def test_upload_blocks_neither_a_timeout_nor_an_event_loop(pool, client):
     with pytest.raises(TimeoutError):
         next(pool.map(identity, ["x" * 20_000], timeout=0.01))

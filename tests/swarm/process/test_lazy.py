@@ -2,6 +2,8 @@
 
 import sys
 
+import pytest
+
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from rendezvous.ledger.crawler.run_reader import RunReader
@@ -25,6 +27,7 @@ httpx.main.main(["--help"])
 """
 
 
+@pytest.mark.slow
 def test_httpx_keeps_its_trio_backend_and_its_command_line(tmp_path):
     with Scene(tmp_path) as scene:
         assert scene.start("script", [sys.executable, "-c", SCRIPT]).wait(TEST_TIMEOUT_S) == 0, scene.tails()

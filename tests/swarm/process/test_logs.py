@@ -76,6 +76,7 @@ def run_program(first: str = "") -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_embedded_worker_logs_json_and_shows_error_hint() -> None:
     result = run_program()
     assert result.stdout == ""
@@ -85,6 +86,7 @@ def test_embedded_worker_logs_json_and_shows_error_hint() -> None:
     assert result.stderr.endswith("a link looks like https://root.example/join#INVITE.KEYID\n")
 
 
+@pytest.mark.slow
 def test_existing_logging_configuration_is_preserved() -> None:
     handled = run_program("logging.basicConfig(format='theirs: %(message)s', stream=sys.stdout)")
     assert handled.stdout == "theirs: a library's\n"
@@ -125,12 +127,14 @@ def run_queue(then: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_open_queue_does_not_configure_stdlib_logging() -> None:
     result = run_queue("logging.basicConfig(level=logging.INFO, stream=sys.stdout, format='%(name)s: %(message)s')")
     assert result.stdout.splitlines() == ["httpx: theirs", "theirs: theirs"]
     assert [json.loads(line)["event"] for line in result.stderr.splitlines()] == ["root_trusted_on_first_use"]
 
 
+@pytest.mark.slow
 def test_later_structlog_configuration_replaces_fallback() -> None:
     result = run_queue("structlog.configure(processors=[structlog.processors.KeyValueRenderer()])")
     assert result.stdout == "event='session_opened'\n"

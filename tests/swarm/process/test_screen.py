@@ -35,6 +35,7 @@ def show(level="info", **env):
         return terminal
 
 
+@pytest.mark.slow
 def test_events_are_sentences_above_the_status_line():
     terminal = show()
     assert terminal.lines[:5] == [
@@ -66,10 +67,12 @@ with open_screen(sys.stdout) as screen:
     assert lines == ["<string>:7: UserWarning: old API", r"one two\u001b[2J", "three"]
 
 
+@pytest.mark.slow
 def test_the_debug_level_shows_every_event():
     assert any("task_completed" in line and "fence=1" in line for line in show("debug").lines)
 
 
+@pytest.mark.slow
 def test_a_limited_terminal_gets_only_the_sentences():
     terminal = show(TERM="dumb", PYTHONIOENCODING="latin-1")
     assert terminal.lines[0] == r"Met a\u001b[2J\nb?."

@@ -57,7 +57,11 @@ def replace_with_link(path: Path) -> None:
 @pytest.mark.parametrize("name", [".", SECRET_FILE])
 @pytest.mark.parametrize(
     "expose",
-    [lambda path: path.chmod(0o750), lambda path: os.chown(path, NOBODY, -1), replace_with_link],
+    [
+        lambda path: path.chmod(0o750),
+        pytest.param(lambda path: os.chown(path, NOBODY, -1), marks=pytest.mark.superuser),
+        replace_with_link,
+    ],
     ids=["mode", "owner", "link"],
 )
 def test_secret_that_another_user_could_know_is_not_used(

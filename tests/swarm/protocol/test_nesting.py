@@ -34,6 +34,7 @@ except MalformedInput as exc:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", SHAPES)
 def test_nesting_that_overruns_the_stack_is_refused(shape: str) -> None:
     module, name, head, tail = SHAPES[shape]

@@ -6,6 +6,8 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from swarm.protocol.signing import address_of, recover, sign_digest
 
 KEY, DIGEST = bytes(range(1, 33)), bytes(range(32, 64))
@@ -19,6 +21,7 @@ print(json.dumps([address_of({KEY}), sign_digest({KEY}, {DIGEST}), signers]))
 """
 
 
+@pytest.mark.slow
 def test_pure_python_backend_agrees_with_coincurve() -> None:
     signature = sign_digest(KEY, DIGEST)
     r, s, v = signature[2:66], signature[66:130], signature[130:]

@@ -203,6 +203,7 @@ def test_address_checksum_matches_eth_utils(address: bytes, index: int, digit: s
         assert signing.is_address(candidate) == is_checksum_address(candidate)
 
 
+@pytest.mark.slow
 def test_signing_does_not_import_ethereum_libraries() -> None:
     """They would add 11 MB to every root and worker."""
     program = (

@@ -333,6 +333,7 @@ for steps in range(1000):
 """
 
 
+@pytest.mark.slow
 def test_kill_at_each_step_of_writing_and_compaction_loses_nothing(tmp_path: Path) -> None:
     subprocess.run(tied([sys.executable, "-c", CRASHING_WRITER, tmp_path]), check=True)
     assert len(list(tmp_path.iterdir())) > 20

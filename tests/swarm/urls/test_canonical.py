@@ -156,6 +156,7 @@ def test_arbitrary_text_is_canonicalized_or_rejected(text: str) -> None:
     assert host_of(once) == once.split("/", 3)[2]
 
 
+@pytest.mark.slow
 @given(st.from_regex(PLAIN, fullmatch=True))
 def test_fast_path_matches_full_parsing(url: str) -> None:
     try:

@@ -8,6 +8,7 @@ from swarm.web.capture import HostUnreachable, MissingAddressFamily
 from swarm.web.connection import dial
 
 
+@pytest.mark.netns
 @pytest.mark.parametrize("version", [4, 6])
 async def test_missing_family_is_distinguished_from_a_dead_site_and_an_outage(version: int) -> None:
     async def fail(*addresses: str) -> HostUnreachable:

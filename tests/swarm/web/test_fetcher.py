@@ -226,6 +226,7 @@ async def test_endless_slow_response_times_out() -> None:
     assert failure.reason == "timeout"
 
 
+@pytest.mark.slow
 async def test_endless_1xx_responses_hit_the_size_limit() -> None:
     def interim(request: ReceivedRequest) -> Iterator[bytes]:
         while True:
@@ -275,6 +276,7 @@ async def test_chunk_framing_counts_on_the_wire() -> None:
         assert (await expect_failure(f"{site.url}/", max_bytes=200_000)).reason == "too_large"
 
 
+@pytest.mark.slow
 async def test_a_gzip_bomb_is_stopped_while_it_inflates() -> None:
     bomb = zlib.compressobj(9, zlib.DEFLATED, zlib.MAX_WBITS | 16)
     compressed = b"".join(bomb.compress(bytes(1 << 20)) for _ in range(256)) + bomb.flush()
@@ -286,6 +288,7 @@ async def test_a_gzip_bomb_is_stopped_while_it_inflates() -> None:
     assert "decompressed" in failure.detail
 
 
+@pytest.mark.slow
 async def test_nested_gzip_bomb_is_stopped() -> None:
     compressed = gzip.compress(gzip.compress(bytes(64 << 20)))
     with open_site({"/": reply(compressed, headers={"Content-Encoding": "gzip, gzip"})}) as site:
@@ -767,6 +770,7 @@ async def fetch_outcome(url: str, **options: Any) -> str:
     return "captured"
 
 
+@pytest.mark.slow
 @fuzz
 @given(location=locations, status=st.sampled_from([301, 302, 303, 307, 308, 300, 304]))
 async def test_fuzzed_location(location: str, status: int) -> None:
@@ -783,6 +787,7 @@ async def test_fuzzed_location(location: str, status: int) -> None:
     assert outcome == "captured" or outcome in KNOWN_REASONS
 
 
+@pytest.mark.slow
 @fuzz
 @given(
     response=st.one_of(st.binary(max_size=200), st.binary(max_size=100).map(lambda tail: b"HTTP/1.1 200 OK\r\n" + tail))
@@ -794,6 +799,7 @@ async def test_fuzzed_response(response: bytes) -> None:
     assert outcome == "captured" or outcome in KNOWN_REASONS
 
 
+@pytest.mark.slow
 @fuzz
 @given(
     body=st.binary(max_size=300),

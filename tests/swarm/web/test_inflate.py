@@ -142,6 +142,7 @@ def test_stream_count_is_limited() -> None:
     assert failed.value.reason == "bad_encoding"
 
 
+@pytest.mark.slow
 def test_oversized_intermediate_layer_is_rejected() -> None:
     hollow = gzip.compress(gzip.compress(b"") + bytes(32 << 20))  # an empty body followed by garbage
     with pytest.raises(TaskFailed) as failed:

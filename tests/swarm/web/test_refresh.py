@@ -68,6 +68,7 @@ def test_invalid_target_fails_with_bad_redirect(target: str) -> None:
 TAGS = ["meta http-equiv=refresh content='0;url={}'", "base href='{}'"]
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(url=st.text(max_size=40), tag=st.sampled_from(TAGS))
 def test_fuzzed_refresh(url: str, tag: str) -> None:

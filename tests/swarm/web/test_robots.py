@@ -167,6 +167,7 @@ def test_latin_1_path_is_matched_by_its_bytes() -> None:
     assert allowed(text, "/a")
 
 
+@pytest.mark.slow
 def test_truncated_file_drops_its_partial_line() -> None:
     rules = b"User-agent: *\n" + b"Disallow: /abcdefgh\n" * 40_000
     text = decode_robots(rules[:MAX_ROBOTS_BYTES])

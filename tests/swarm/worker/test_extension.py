@@ -30,6 +30,7 @@ def list_inodes(directory):
     return {str(path.relative_to(directory)): path.lstat().st_ino for path in directory.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 async def test_a_later_package_extends_the_requesters_environment(tmp_path):
     index = Index(tmp_path / "index")
     script = {"base-1.0.dist-info/entry_points.txt": "[console_scripts]\nbase = base:main"}
@@ -64,6 +65,7 @@ async def test_a_later_package_extends_the_requesters_environment(tmp_path):
     assert done.stdout.decode() == f"{later}/{SITE}/base/__init__.py\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_the_next_worker_finishes_an_interrupted_build_unless_it_has_lost_files(tmp_path, is_damaged):
     index = Index(tmp_path / "index")

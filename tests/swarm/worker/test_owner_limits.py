@@ -86,6 +86,7 @@ async def test_denied_host_is_not_contacted_through_a_redirect_or_as_a_proxy() -
     assert (site.paths, denied.paths) == (["/"], [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_bytes", [2_000, 100_000, 3_000_000])
 async def test_bandwidth_is_shared_by_concurrent_downloads(autojump_clock: MockClock, page_bytes: int) -> None:
     traffic = Traffic(bytes_per_s=100_000, cap=None, max_body_bytes=1, at_cap=lambda: None)

@@ -4,6 +4,8 @@ import shutil
 import subprocess
 import sys
 
+import pytest
+
 from swarm.functions.runtime import locate_module
 
 #: It prints whether a process was started.
@@ -15,6 +17,7 @@ print(os.times().children_user > 0)
 """
 
 
+@pytest.mark.slow
 def test_bytecode_is_written_once_and_again_after_an_upgrade(tmp_path):
     package = shutil.copytree(locate_module("swarm"), tmp_path / "swarm", ignore=shutil.ignore_patterns("crawler"))
     shutil.rmtree(package / "functions/__pycache__")

@@ -241,6 +241,7 @@ async def test_result_keeps_its_lease_until_the_root_has_room(
         assert (await api.until_status(task, Status.COMPLETED)).fence == fence
 
 
+@pytest.mark.slow
 async def test_a_batch_that_waits_for_a_reservation_blocks_no_other_job(
     tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -329,6 +330,7 @@ async def test_upload_batching_does_not_leave_slots_idle(
         assert trio.current_time() - started_at < MAX_LINGER_S
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("upload_s", "expected"), [(1, MAX_CONCURRENT_UPLOADS), (5, 1)])
 async def test_full_batches_overlap_only_on_a_fast_link(tmp_path, api, ipfs, jumping_clock, *, upload_s, expected):
     changes = []

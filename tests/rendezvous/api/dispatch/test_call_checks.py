@@ -73,6 +73,7 @@ def test_comparison_is_exact_except_for_the_order_of_keys() -> None:
 MALFORMED_RECORDS = [b"", b"1\n", b"{}\n", b'{"value":1}\n', b'{"result":1,"x":2}\n', b'{"result":}', b'{"result":\n1}']
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("acceptance", ["trust", "spot-check"])
 @pytest.mark.parametrize(
     "fields",
@@ -114,6 +115,7 @@ async def test_requester_sees_only_the_result_of_the_majority(tmp_path: Path, da
         assert cid.build(large).root.encode() in await api.server.store.get(finished["result"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size_bytes", [8, 100_000, MAX_PARSED_BYTES + 8])
 async def test_bits_of_nans_are_kept_but_not_compared(tmp_path: Path, size_bytes: int) -> None:
     infinite, x86, arm = (encode_binary(np.full(size_bytes // 8, value)) for value in (np.inf, -np.nan, np.nan))
@@ -152,6 +154,7 @@ async def test_binary_results_are_compared_by_value(tmp_path: Path) -> None:
         assert await run(api, bob, encode_binary({2: "b", 1: "a"})) == "completed"
 
 
+@pytest.mark.slow
 async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, REFETCH_UNTIL + 4)
@@ -166,6 +169,7 @@ async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path
         assert [await run(api, alice), await run(api, mallory)] == ["completed", "pending"]
 
 
+@pytest.mark.slow
 async def test_worker_that_keeps_being_outvoted_loses_only_that_function(tmp_path: Path, database: str) -> None:
     async with running_api(tmp_path, ledger=database) as api:
         mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
@@ -229,6 +233,7 @@ async def test_job_with_spot_checks_refuses_other_functions(tmp_path: Path) -> N
         assert (await api.operator.post("/v1/tasks", {"tasks": tasks, "job": trusting})).data["job"] == trusting
 
 
+@pytest.mark.slow
 async def test_large_results_are_compared_byte_for_byte(tmp_path: Path) -> None:
     text = b"x" * MAX_PARSED_BYTES
     first = b'{"result":{"a":"%b","b":1}}\n' % text

@@ -6,6 +6,8 @@ import asyncio
 import base64
 from pathlib import Path
 
+import pytest
+
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.dispatch.marks import Marks
@@ -14,6 +16,7 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import copy_sqlite
 
 
+@pytest.mark.slow
 async def test_only_a_mark_that_this_swarm_signed_reveals_a_rollback(tmp_path: Path) -> None:
     ledger, copy = tmp_path / "root" / "ledger.sqlite", tmp_path / "copy"
     async with running_api(tmp_path) as api:

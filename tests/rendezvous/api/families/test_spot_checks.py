@@ -157,6 +157,7 @@ async def test_first_result_is_checked_in_assign_mode(tmp_path: Path) -> None:
             assert (await report(api, mallory, grant, [WRONG]))["error"]["code"] == "result_refuted"
 
 
+@pytest.mark.slow
 async def test_repeated_failures_quarantine_worker_on_all_hosts(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, MAX_FAILED_CHECKS + 2)
@@ -271,6 +272,7 @@ async def test_invented_values_of_another_version_are_not_held_for_payment(tmp_p
         assert (await report_as(api, alice, "1", {"price": "EUR"}))["status"] == "pending"  # it is the first fetch
 
 
+@pytest.mark.slow
 async def test_a_claim_of_reuse_needs_the_baselines_rows(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         mallory, outcomes = await scraper(api, "mallory"), []
@@ -322,6 +324,7 @@ async def test_html_sitemap_needs_no_rows(tmp_path: Path) -> None:
         assert (await report(api, alice, grant, None))["status"] == "completed"
 
 
+@pytest.mark.slow
 async def test_proven_worker_is_checked_less_often(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, REFETCH_UNTIL + 1)
@@ -384,6 +387,7 @@ async def test_result_does_not_wait_for_quarantined_worker(tmp_path: Path) -> No
         assert (await report(api, alice, grant, [RIGHT]))["status"] == "completed"
 
 
+@pytest.mark.slow
 async def test_third_worker_breaks_tie(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         (task,) = await submit(api)
@@ -400,6 +404,7 @@ async def test_third_worker_breaks_tie(tmp_path: Path) -> None:
         assert await passed_checks(api) == {alice.address: 1, mallory.address: 0, bob.address: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_invite", [False, True])
 async def test_trusted_worker_settles_dispute_by_fetching_twice(tmp_path: Path, by_invite: bool) -> None:
     async with running_api(tmp_path / "keys") as api:
@@ -420,6 +425,7 @@ async def test_trusted_worker_settles_dispute_by_fetching_twice(tmp_path: Path, 
         assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == {mallory.address}
 
 
+@pytest.mark.slow
 async def test_restricted_page_is_fetched_again_only_by_a_trusted_worker(tmp_path: Path) -> None:
     async with running_api(tmp_path / "keys") as api:
         addresses = [(await api.worker(name)).address for name in ("trent", "alice")]

@@ -96,6 +96,7 @@ async def test_form_with_invalid_compression_is_rejected(tmp_path: Path) -> None
         assert status == 400
 
 
+@pytest.mark.slow
 async def test_client_that_stops_reading_content_is_disconnected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,6 +39,7 @@ def probes_written(directory: Path) -> int:
         return int(ledger.execute("SELECT value FROM counters WHERE name = 'probe'").fetchone()[0])
 
 
+@pytest.mark.slow
 async def test_health_checks_and_public_pages_need_no_key(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         assert (await api.anyone.get("/healthz")).data == {"status": "ok"}
@@ -49,6 +50,7 @@ async def test_health_checks_and_public_pages_need_no_key(tmp_path: Path) -> Non
             assert "default-src 'none'" in reply.headers["Content-Security-Policy"]
 
 
+@pytest.mark.slow
 async def test_join_page_links_to_the_roots_wheel_by_its_digest(tmp_path: Path) -> None:
     async with running_api(tmp_path, public_url="https://root.example/swarm") as api:
         async with api.http.get(f"{api.url}/join") as response:
@@ -205,7 +207,7 @@ async def test_slow_request_body_times_out(tmp_path: Path, monkeypatch: pytest.M
         assert "Connection: close" in head
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_slow_transfers_that_make_progress_finish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     timeout_s = 1.0
     monkeypatch.setattr(app_module, "BODY_TIMEOUT_S", timeout_s)
@@ -233,6 +235,7 @@ async def test_slow_transfers_that_make_progress_finish(tmp_path: Path, monkeypa
                 assert response.ok, await response.text()
 
 
+@pytest.mark.slow
 async def test_client_that_stops_reading_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app_module, "SEND_TIMEOUT_S", 0.2)
     async with running_api(tmp_path) as api:
@@ -242,6 +245,7 @@ async def test_client_that_stops_reading_is_disconnected(tmp_path: Path, monkeyp
         await api.stall_until_disconnected("GET /v1/tasks?limit=500", carol.key)
 
 
+@pytest.mark.slow
 async def test_body_limit_applies_after_decompression(tmp_path: Path) -> None:
     import gzip
 
@@ -300,6 +304,7 @@ def test_routes_are_unique() -> None:
     assert len({(route.method, route.path) for route in ROUTES}) == len(ROUTES)
 
 
+@pytest.mark.slow
 async def test_served_openapi_document_matches_route_table(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         assert (await api.anyone.get("/openapi.json")).body == json.loads(openapi(ROUTES))

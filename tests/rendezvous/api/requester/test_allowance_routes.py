@@ -181,6 +181,7 @@ def test_every_route_that_writes_is_classified() -> None:
     assert writing == {*SPENDING_ROUTES, *OTHER_ROUTES.split()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"budget_wei": str(100 * REWARD)}], ids=["no-budget", "budget"])
 @pytest.mark.parametrize("route", SPENDING_ROUTES)
 async def test_route_spends_the_allowance_and_no_more(tmp_path: Path, route: str, options: dict[str, Any]) -> None:

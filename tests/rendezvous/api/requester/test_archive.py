@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from harness.api import Caller, running_api
 from swarm.api.http import decode_data
 from swarm.protocol.archives import NO_TASKS, ArchivedTask, ArchivePage, JobSummary, extend_digest, is_forged
@@ -21,6 +23,7 @@ async def read_page(caller: Caller, job: str, cursor: str | None = None) -> Arch
         return decode_data(await response.read(), ArchivePage)
 
 
+@pytest.mark.slow
 async def test_summary_signs_the_tasks_of_every_page(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")

@@ -50,6 +50,7 @@ async def test_response_combines_blocks_from_store_and_ledger(tmp_path: Path) ->
     assert raw_cid(blocks[manifest]) == manifest
 
 
+@pytest.mark.slow
 async def test_large_download_is_split_across_requests(tmp_path: Path) -> None:
     pages = {raw_cid(data): data for data in (bytes([number]) * 1_000_000 for number in range(60))}
     async with running_api(tmp_path) as api:

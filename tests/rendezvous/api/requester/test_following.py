@@ -196,6 +196,7 @@ async def test_following_continues_after_a_restart(tmp_path, job):
         assert await job.read_rest() == ["b completed", "c cancelled"]
 
 
+@pytest.mark.slow
 async def test_results_behind_the_cursor_of_a_restored_root_are_not_missed(tmp_path, job):
     async with running_api(tmp_path / "first") as api:
         await job.start(api)

@@ -199,6 +199,7 @@ async def test_knowing_the_cids_of_an_input_does_not_reveal_it(tmp_path: Path) -
         assert (await alice.get(f"/v1/tasks/{task}/inputs/{REF.cid}/blocks/{LEAF}")).code == "not_found"
 
 
+@pytest.mark.slow
 async def test_input_is_stored_once_and_kept_until_its_last_job_is_deleted(tmp_path: Path, database: str) -> None:
     async with running_api(tmp_path, ledger=database) as api:
         carol, store = await api.requester("carol"), api.server.store
@@ -237,6 +238,7 @@ async def test_small_input_takes_one_request(tmp_path: Path, size_bytes: int) ->
         assert len(recorder.sizes) == 1
 
 
+@pytest.mark.slow
 async def test_input_that_does_not_fit_takes_no_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.api.inputs.MAX_CONTENTS_PER_CALL", 2)
     async with running_api(tmp_path, max_disk=6 * LEAF_BYTES) as api:
@@ -259,6 +261,7 @@ async def test_upload_continues_after_a_lost_connection(tmp_path: Path) -> None:
         assert [size // LEAF_BYTES for size in recorder.sizes] == [0, 3, 1, 1, 1]
 
 
+@pytest.mark.slow
 async def test_unusable_files_are_rejected(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         job, path = await open_job(api.operator), tmp_path / "model.bin"
@@ -300,6 +303,7 @@ class ReadInput:
         return Execution(outcomes=(UrlOutcome(url="", records=await tools.store(body), record_count=1),))
 
 
+@pytest.mark.slow
 async def test_worker_opens_an_input_only_for_the_job_that_uploaded_it(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol, dave = await api.requester("carol"), await api.requester("dave")
@@ -338,6 +342,7 @@ async def download_leaf(api: ApiHarness, caller: Caller, number: int = 0):
     return await worker.get(f"/v1/tasks/{task}/inputs/{REF.cid}/blocks/{LEAF}")
 
 
+@pytest.mark.slow
 async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(tmp_path: Path) -> None:
     async def check_readable(data: bytes, number: int) -> None:
         job = await open_job(carol)
@@ -392,6 +397,7 @@ def test_a_private_root_starts_without_its_inputs_if_their_index_is_damaged(tmp_
         assert blocks.read(LEAF) == DATA[:LEAF_BYTES]
 
 
+@pytest.mark.slow
 async def test_a_private_root_drops_a_damaged_input_of_an_earlier_run(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")

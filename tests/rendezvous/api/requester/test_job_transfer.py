@@ -89,6 +89,7 @@ async def read(api: ApiHarness, job: str, part: str = "") -> Any:
     return (await api.operator.get(f"/v1/jobs/{job}{part}")).data
 
 
+@pytest.mark.slow
 async def test_paid_job_keeps_its_results_and_its_remaining_budget(
     old: ApiHarness, tmp_path: Path, database: str
 ) -> None:
@@ -117,6 +118,7 @@ async def test_paid_job_keeps_its_results_and_its_remaining_budget(
         assert await work(new) == 2
 
 
+@pytest.mark.slow
 async def test_running_paid_job_is_paused_until_a_later_export_replaces_it(old: ApiHarness, new: ApiHarness) -> None:
     job = await start(old.operator, REWARD, budget_wei=str(4 * REWARD))
     assert "paid twice" in (await load(new, await export(old)))["jobs"][job]
@@ -152,6 +154,7 @@ async def test_paid_job_is_safe_to_move_only_if_it_cannot_progress(tmp_path: Pat
         assert await list_lacking(old, "progress") == {active}
 
 
+@pytest.mark.slow
 async def test_job_is_incomplete_between_the_batches_of_the_client(old: ApiHarness, new: ApiHarness) -> None:
     loop = asyncio.get_running_loop()
     exports = []
@@ -189,6 +192,7 @@ async def test_submission_lasts_until_its_own_last_batch_or_a_cancellation(tmp_p
         assert await export(old) == []
 
 
+@pytest.mark.slow
 async def test_large_archived_result_arrives_line_by_line(old: ApiHarness, new: ApiHarness) -> None:
     files = tuple(random.Random(seed).randbytes(LEAF_BYTES) for seed in range(3))
     job = await start(old.operator)
@@ -214,6 +218,7 @@ async def test_large_archived_result_arrives_line_by_line(old: ApiHarness, new: 
     assert sum(line["state"].get("lost_blocks", 0) for line in await export(old)) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_earlier", [False, True], ids=["filtered", "earlier"])
 async def test_job_without_its_finished_tasks_is_never_complete(
     old: ApiHarness, new: ApiHarness, is_earlier: bool

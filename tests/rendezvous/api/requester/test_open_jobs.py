@@ -101,6 +101,7 @@ async def test_each_task_gets_its_own_request_which_stays_private(tmp_path: Path
         assert [grant["task"]["request"]["headers"]["X-Key"] for grant in grants] == ["s3cret-1", "s3cret-2", "shared"]
 
 
+@pytest.mark.slow
 async def test_large_exchanges_are_spread_over_polls_and_kept_from_older_workers(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol, older, alice = await api.requester("carol"), await api.worker("older"), await api.worker("alice")

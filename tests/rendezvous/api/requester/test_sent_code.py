@@ -209,6 +209,7 @@ async def test_max_per_worker_leaves_calls_to_other_workers_and_room_for_other_j
             assert sorted(grant["task"]["job"] for grant in grants) == sorted([first, first, second])
 
 
+@pytest.mark.slow
 async def test_output_is_bounded_and_passes_only_from_the_assignee_to_the_owner(tmp_path):
     async with running_api(tmp_path) as api:
         carol = await add_sender(api, "carol")

@@ -364,6 +364,7 @@ async def test_only_hash_stores_nothing(rpc: Rpc) -> None:
     assert list(rpc.blocks.cids()) == []
 
 
+@pytest.mark.slow
 async def test_maximum_size_upload_uses_little_memory(rpc: Rpc) -> None:
     data = bytes(MAX_ADD_BYTES)
 
@@ -435,6 +436,7 @@ async def test_full_store_is_reported(tmp_path: Path) -> None:
 GOOD = b'--x\r\nContent-Disposition: form-data; name="file"; filename="a"\r\n\r\nhello\r\n--x--\r\n'
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::aiohttp.multipart.BadContentDispositionHeader")
 @pytest.mark.filterwarnings("ignore::aiohttp.multipart.BadContentDispositionParam")
 @settings(

@@ -8,6 +8,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 import swarm
 from harness.api import Caller, running_api
 from harness.patience import TEST_TIMEOUT_S
@@ -29,6 +31,7 @@ async def submit(caller: Caller, site: Site, number: int) -> list[str]:
     return [item["id"] for item in (await caller.post("/v1/tasks", {"tasks": new_tasks})).data["tasks"]]
 
 
+@pytest.mark.slow
 async def test_unavailable_robots_txt_holds_only_that_host(tmp_path: Path) -> None:
     with contextlib.ExitStack() as sites:
         broken = {expected: sites.enter_context(open_site({"/robots.txt": page})) for expected, page in BROKEN.items()}

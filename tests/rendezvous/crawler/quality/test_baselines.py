@@ -50,6 +50,7 @@ async def complete(api: ApiHarness, worker: Any, grants: list[Any], version: str
     await worker.poll(free=0, done=done)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("version", "expects_warning"), [(OLDER, False), (CURRENT, True)])
 @pytest.mark.parametrize("loses_rows", [False, True])
 async def test_what_an_upgrade_no_longer_reads_is_not_a_loss(
@@ -130,6 +131,7 @@ async def test_a_run_has_the_model_of_a_baseline_with_the_same_page_type(
     assert grant["task"]["spec"].get("templates") == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pages", [4, 30])
 async def test_fields_are_compared_with_the_last_run_of_the_same_page_type(tmp_path: Path, pages: int) -> None:
     urls = URLS[:pages]

@@ -80,6 +80,7 @@ async def _wait_for_alerts(harness: ApiHarness) -> Any:
     return alerts
 
 
+@pytest.mark.slow
 async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol = await harness.worker("alice"), await harness.requester("carol")
@@ -109,6 +110,7 @@ async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_pat
         assert "warnings" not in (await carol.get(f"/v1/jobs/{job}")).data
 
 
+@pytest.mark.slow
 async def test_run_is_compared_with_last_good_run_across_restart(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol = await harness.worker("alice"), await harness.requester("carol")
@@ -139,6 +141,7 @@ async def test_run_is_compared_with_last_good_run_across_restart(tmp_path: Path)
         assert "warnings" not in await _fields(carol, fourth)
 
 
+@pytest.mark.slow
 async def test_every_run_warns_until_field_returns(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol = await harness.worker("alice"), await harness.requester("carol")
@@ -215,6 +218,7 @@ async def test_missing_rows_suggest_new_row_selector(tmp_path: Path) -> None:
         assert hint == f"swarm parse {job} --each 'NEW SELECTOR' -e title=h1::text -e price=.price::text"
 
 
+@pytest.mark.slow
 async def test_on_drop_pause_holds_job_until_owner_resolves_warning(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol, dave = (
@@ -251,6 +255,7 @@ def test_dashboard_shows_fields_and_escapes_values() -> None:
     assert "No pages have been checked yet" in render("fields.html", {"fields": FieldsView("JOB")})
 
 
+@pytest.mark.slow
 async def test_recheck_distinguishes_other_category_from_layout_change(tmp_path: Path) -> None:
     both = msgspec.structs.replace(SCRAPER, kinds={"scrape": "1", "crawl-page": "1"})
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:

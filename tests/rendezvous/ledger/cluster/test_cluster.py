@@ -221,7 +221,7 @@ async def test_sqlite_ledger_has_a_single_root(tmp_path: Any) -> None:
 
 
 @pytest.fixture
-def own_cluster() -> Iterator[Postgres]:
+def own_cluster(needs_postgres: None) -> Iterator[Postgres]:
     with postgres_cluster(durable=True) as cluster:
         yield cluster
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 import attrs
+import pytest
 import uuid_utils
 from sqlalchemy import text
 
@@ -204,6 +205,7 @@ def completions(rows: Iterable[Any]) -> Counter[tuple[int, int]]:
     return counts
 
 
+@pytest.mark.slow
 def test_operator_action_applies_to_all_later_polls_on_every_root(database: str) -> None:
     race = Race(database)
     race.run()

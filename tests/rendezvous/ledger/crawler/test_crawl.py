@@ -187,6 +187,7 @@ def test_redirect_target_of_start_url_is_in_scope(world: World) -> None:
     assert crawl.run({}) == ["https://shop-new.example/a"]
 
 
+@pytest.mark.slow
 def test_repeating_pages_are_cut_off_as_trap(world: World) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()
@@ -208,6 +209,7 @@ def test_repeating_pages_are_cut_off_as_trap(world: World) -> None:
     assert crawl.left_out() == {"trap": 1}
 
 
+@pytest.mark.slow
 def test_identical_items_do_not_hide_later_items(world: World) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()
@@ -242,6 +244,7 @@ def test_relative_links_on_error_page_are_bounded(world: World) -> None:
     assert fetched < ECHO_QUOTA + 12
 
 
+@pytest.mark.slow
 def test_filter_combinations_are_bounded(world: World) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()
@@ -388,6 +391,7 @@ def test_a_new_row_releases_the_links_that_a_quota_held(world):
     assert len(crawl.run({})) == 24
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changing", ["rows", "text"], ids=["dated heading", "random sidebar"])
 def test_a_calendar_ends_although_every_page_differs(world, changing):
     crawl = Crawl(world)
@@ -404,6 +408,7 @@ def test_a_calendar_ends_although_every_page_differs(world, changing):
     assert crawl.left_out() == {"trap": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("month_rows", [b'{"title":"Events"}\n', b""], ids=["all pages", "days only"])
 def test_a_calendar_with_a_constant_row_ends_although_rows_are_trusted(world: World, month_rows: bytes) -> None:
     crawl = Crawl(world)

@@ -70,6 +70,7 @@ def run_crawl(location: Path | str, submission: Submit, *, together: bool, seed:
         return [set(map(tuple, world.rows(query))) for query in STATE]
 
 
+@pytest.mark.slow
 def test_batch_gives_the_same_results_as_single_pages(database: str, tmp_path: Path) -> None:
     submission = EndlessSite(hosts=1, pages=3).build_submission()
     assert submission.crawl is not None

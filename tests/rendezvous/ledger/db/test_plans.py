@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from unittest.mock import Mock
 
 import psycopg
+import pytest
 
 from harness.ledger import ALICE, CID, World, new_task
 from harness.query_plans import count_rows_read
@@ -126,6 +127,7 @@ def run_crawl(world: World, **rules: Any) -> str:
     return crawl.job
 
 
+@pytest.mark.slow
 def test_no_statement_of_a_crawl_scans_a_table_that_grows(database: str) -> None:
     with closing(World(database)) as world:
         writer: Any = world.core._connection

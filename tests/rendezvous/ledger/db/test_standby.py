@@ -141,7 +141,7 @@ def missing_standby(server: Postgres) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def server() -> Iterator[Postgres]:
+def server(needs_postgres: None) -> Iterator[Postgres]:
     """A dedicated cluster, whose settings the tests may change."""
     with postgres_cluster(durable=False) as cluster:
         yield cluster

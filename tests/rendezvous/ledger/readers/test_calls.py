@@ -110,6 +110,7 @@ def test_resumed_lease_is_one_attempt(world):
     assert (summary.run_times.max_s, summary.errors) == (1000, ())
 
 
+@pytest.mark.slow
 def test_large_job_says_what_it_leaves_out(world):
     job = submit(world, RECENT_CALLS + 300)
     run(world, ALICE, 9)

@@ -154,7 +154,7 @@ def test_unreachable_limiter_stops_grants_and_is_retried_every_second(shared: Sh
 
 
 @pytest.fixture(scope="module")
-def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(tmp_path_factory: pytest.TempPathFactory, needs_redis: None) -> Iterator[RedisServer]:
     with running_redis(tmp_path_factory.mktemp("redis")) as opened:
         yield opened
 
@@ -209,6 +209,7 @@ async def test_root_does_not_start_if_limiter_is_unreachable(tmp_path: Path) -> 
             raise AssertionError("it started")
 
 
+@pytest.mark.redis
 async def test_frozen_redis_blocks_the_ledger_only_until_the_timeout(tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
     with running_redis(tmp_path / "redis") as redis:

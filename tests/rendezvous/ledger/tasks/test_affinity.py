@@ -72,6 +72,7 @@ def test_sessions_are_scoped_to_their_requester(world: World) -> None:
     assert [lease.task for lease in world.claim(ALICE)] == [carols_next]
 
 
+@pytest.mark.slow
 def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
     path = tmp_path / "old.sqlite"
     world = World(path)

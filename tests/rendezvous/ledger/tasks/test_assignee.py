@@ -118,6 +118,7 @@ def test_cancelled_or_completed_task_gets_wrong_status() -> None:
     assert get_refusal(row(Status.COMPLETED)).code is RefusalCode.WRONG_STATUS
 
 
+@pytest.mark.slow
 @given(st.sampled_from(Status), st.integers(1, 3), st.integers(1, 9), st.floats(0.0, 2_000.0) | st.none())
 def test_only_holder_of_live_lease_passes(status: Status, worker: int, fence: int, lease_until: float | None) -> None:
     held = status is Status.ACTIVE and worker == ALICE and fence == FENCE and (lease_until or 0.0) > NOW

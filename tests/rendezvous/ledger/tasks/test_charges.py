@@ -121,6 +121,7 @@ class Worker:
             wake.notify()
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize(
     ("workers", "hosts", "accepts"),

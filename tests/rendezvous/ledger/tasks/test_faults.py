@@ -383,6 +383,7 @@ def complete_calls(world, *workers):
             world.complete(worker, *leases, call_record=ContentRef(CID, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [ALICE, DAVE], ids=["one that failed", "one that did not"])
 def test_shared_outage_blames_nobody_whichever_worker_returns_first(world, first):
     fail_everywhere(world, (ALICE, BOB, CAROL))
@@ -392,6 +393,7 @@ def test_shared_outage_blames_nobody_whichever_worker_returns_first(world, first
         assert not world.list_blamed()
 
 
+@pytest.mark.slow
 def test_worker_that_still_fails_after_a_shared_outage_is_blamed(world):
     fail_everywhere(world, (ALICE, BOB, CAROL))
     complete_calls(world, ALICE, DAVE)
@@ -402,6 +404,7 @@ def test_worker_that_still_fails_after_a_shared_outage_is_blamed(world):
     assert [worker for worker, _, _ in world.list_blamed()] == [BOB]
 
 
+@pytest.mark.slow
 def test_call_that_began_during_a_shared_outage_blames_nobody(world):
     fail_everywhere(world, (ALICE, BOB, CAROL))
     world.call(MAX_FAILURES)

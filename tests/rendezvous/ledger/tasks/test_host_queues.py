@@ -187,6 +187,7 @@ def median_claim_steps(world: World, *, claims: int = 20) -> int:
     return sorted(counts)[len(counts) // 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backlog", ["one host", "many hosts", "blocked hosts before", "a foreign kind before"])
 def test_claim_cost_is_independent_of_backlog_size(tmp_path: Path, backlog: str) -> None:
     steps = []

@@ -258,6 +258,7 @@ def test_second_order_quarantines_are_counted_separately(fleet: Fleet) -> None:
     assert (counts.counted, counts.second_order) == (2, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("agreed", [True, False])
 def test_quarantine_lowers_host_rate_only_if_confirmed(tmp_path: Path, agreed: bool) -> None:
     world = World(tmp_path / "ledger.sqlite", attrs.evolve(FAST, host_rate_per_s=1.0, host_burst=4.0))
@@ -380,6 +381,7 @@ def test_expired_leases_halve_budget_once_and_persistently(strict: Fleet) -> Non
     assert len(strict.claim(ALICE, 100)) == 8
 
 
+@pytest.mark.slow
 def test_widely_blocked_worker_temporarily_gets_no_tasks(fleet: Fleet) -> None:
     for number in range(100):
         fleet.world.submit_one(host=f"host{number}.test")

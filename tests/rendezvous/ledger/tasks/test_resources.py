@@ -71,6 +71,7 @@ def test_small_calls_do_not_starve_a_large_one(world, job, max_cores):
     assert len(started) <= 4
 
 
+@pytest.mark.slow
 def test_mixed_calls_all_run_and_never_overcommit(world):
     rng = random.Random(1)
     needs = {}

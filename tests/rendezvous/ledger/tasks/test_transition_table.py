@@ -473,6 +473,7 @@ def run_machine(new_ledger: Callable[[], str], monkeypatch: pytest.MonkeyPatch, 
     case().runTest()
 
 
+@pytest.mark.slow
 def test_random_operations_follow_the_transition_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     template = tmp_path / "template.sqlite"
     World(template).close()

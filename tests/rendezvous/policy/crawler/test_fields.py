@@ -195,13 +195,15 @@ def test_short_gap_is_not_a_drop() -> None:
     assert find_drop("", "n" * 50 + "-" * 5) is None
 
 
-@pytest.mark.parametrize("has_baseline", [False, True])
+@pytest.mark.slow
+@pytest.mark.parametrize("has_baseline", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
 def test_unchanged_sites_raise_no_warning(has_baseline: bool) -> None:
     assert {seed: pages for seed in SEEDS if (pages := pages_until_warning(seed, has_baseline=has_baseline))} == {}
 
 
-@pytest.mark.parametrize("has_baseline", [False, True])
-@pytest.mark.parametrize("field", ["title", "price"])
+@pytest.mark.slow
+@pytest.mark.parametrize("has_baseline", [False, pytest.param(True, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("field", ["title", pytest.param("price", marks=pytest.mark.exhaustive)])
 def test_broken_selector_is_detected_within_100_pages(field: str, has_baseline: bool) -> None:
     delays = {seed: pages_until_warning(seed, has_baseline=has_baseline, breaks=field) for seed in SEEDS}
     assert {seed: pages for seed, pages in delays.items() if pages is None or pages > 100} == {}

@@ -218,6 +218,7 @@ def test_file_name_with_nul_is_refused() -> None:
         load(URLS + r'schema = "a\u0000b"')
 
 
+@pytest.mark.slow
 def test_limits_ignore_strings_and_comments() -> None:
     noise = "a.[{" * MAX_ENTRIES + "a." * 100
     urls = [f"https://shop.example/{number}?a=1,2" for number in range(20_000)]

@@ -58,6 +58,7 @@ def run_try(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, l
     return code, [json.loads(line) for line in captured.out.splitlines()], captured.err
 
 
+@pytest.mark.slow
 def test_try_learns_selectors_from_examples(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     code, rows, err = run_try(capsys, f"{site.url}/tea", "--example", "name=Green tea", "--example", "price=4.2")
 
@@ -129,6 +130,7 @@ def test_short_page_is_not_reported_as_javascript(site: Site, capsys: pytest.Cap
     assert not needs_javascript("<h1>Tea</h1><script type='application/ld+json'>{}</script>")
 
 
+@pytest.mark.slow
 def test_unfiltered_markdown_is_shown_if_filter_fails(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     code, rows, errors = run_try(capsys, f"{site.url}/tea", "-e", "part=markdown: regex:nowhere")
 
@@ -281,6 +283,7 @@ def test_a_pdf_gives_null_and_a_message(site: Site, capsys: pytest.CaptureFixtur
     assert "is a PDF" in errors
 
 
+@pytest.mark.slow
 def test_a_markdown_response_is_returned_unchanged(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     _, [row], _ = run_try(capsys, f"{site.url}/notes", "--markdown")
 
@@ -330,6 +333,7 @@ def test_the_page_type_is_suggested(site: Site, capsys: pytest.CaptureFixture[st
     assert f"(4 rows): swarm try {site.url}/prices --auto table --allow-private\n" in errors
 
 
+@pytest.mark.slow
 def test_rendering_names_the_json_endpoint(capsys: pytest.CaptureFixture[str], monkeypatch, tmp_path) -> None:
     monkeypatch.chdir(tmp_path)
     app = b"""<ul></ul><script>fetch("/api", {method: "POST", body: '{"q":1}'}).then(r => r.json()).then(data => {
@@ -350,6 +354,7 @@ def test_rendering_names_the_json_endpoint(capsys: pytest.CaptureFixture[str], m
     assert site.requests[-1].body == b'{"q":1}'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("body", "sent"), [('"@notes.txt"', b"@notes.txt"), ("new Uint8Array([255])", None)])
 def test_suggested_command_sends_the_pages_own_body(capsys, monkeypatch, tmp_path, body, sent) -> None:
     monkeypatch.chdir(tmp_path)
@@ -368,6 +373,7 @@ def test_suggested_command_sends_the_pages_own_body(capsys, monkeypatch, tmp_pat
             assert [request.body for request in site.requests if request.body] == [sent, sent]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "value", "options"),
     [("#/sencha", "location.hash.slice(2)", ()), ("", "document.cookie.slice(4)", ("--no-cookie-jar",))],

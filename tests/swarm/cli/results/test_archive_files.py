@@ -90,7 +90,7 @@ class Car:
 
 
 @pytest.fixture(scope="module")
-def kubo(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubo]:
+def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator[Kubo]:
     with running_kubo(tmp_path_factory.mktemp("kubo")) as kubo:
         yield kubo
 
@@ -127,6 +127,7 @@ def car(swarm: Swarm, api: FakeApi) -> Car:
     return car
 
 
+@pytest.mark.slow
 def test_older_root_gives_a_readable_archive_that_does_not_verify(swarm: Swarm, api: FakeApi) -> None:
     finish_shop(swarm, api)
 
@@ -513,6 +514,7 @@ def test_file_that_is_larger_than_declared_is_not_read(swarm: Swarm, api: FakeAp
     assert f"{cid} has {2 * MIB} bytes; the limit is 100" in swarm("results").err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["results", "results_together", "pages"])
 def test_large_results_are_read_in_bounded_memory(
     swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch, method: str
@@ -561,6 +563,7 @@ def test_unreadable_rows_are_reported_by_every_command(swarm: Swarm, api: FakeAp
         assert "is not a JSON object" in result.err
 
 
+@pytest.mark.slow
 def test_job_of_several_parts_keeps_its_order(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(1_002)), "-e", "n=h1::text")
     for number, task in enumerate(api.tasks):
@@ -575,6 +578,7 @@ def test_job_of_several_parts_keeps_its_order(swarm: Swarm, api: FakeApi) -> Non
     assert "is complete but not signed" in swarm("verify", "job.car").err
 
 
+@pytest.mark.slow
 def test_large_directory_is_split(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(42)), "-e", "n=h1::text")
     for task, view in api.tasks.items():
@@ -590,6 +594,7 @@ def test_large_directory_is_split(swarm: Swarm, api: FakeApi) -> None:
     assert "is complete but not signed" in swarm("verify", "job.car").err
 
 
+@pytest.mark.slow
 def test_pages_are_freed_without_the_garbage_collector(swarm: Swarm, api: FakeApi) -> None:
     """The command collects rarely, so pages in reference cycles would add up to gigabytes."""
     swarm("submit", *(f"http://site/{number}" for number in range(10)), "-e", "n=h1::text")

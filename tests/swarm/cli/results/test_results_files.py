@@ -139,6 +139,7 @@ def test_unrelated_part_files_are_untouched(swarm: Swarm, api: FakeApi, workdir:
     assert sorted(os.listdir()) == ["a", "a.part", "b", "b.part", "c", "c.part", "victim"]
 
 
+@pytest.mark.slow
 def test_concurrent_exports_do_not_interleave(swarm: Swarm, api: FakeApi, workdir: Path) -> None:
     finish(swarm, api, MANY)
     commands = [subprocess.Popen([*PROGRAM, "results", "-o", "rows"], stderr=subprocess.PIPE) for _ in range(2)]
@@ -227,6 +228,7 @@ def test_full_disk_leaves_no_partial_body(swarm: Swarm, api: FakeApi, workdir: P
 # Interruptions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)], ids=str
 )

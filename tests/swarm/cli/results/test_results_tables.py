@@ -72,6 +72,7 @@ def test_oversized_columns_are_rejected_with_hint(swarm: Swarm, api: FakeApi, tm
     assert swarm("submit", "shop.csv", "--columns", "SKU").code == 0
 
 
+@pytest.mark.slow
 def test_many_rows_for_one_url_are_rejected_quickly(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     rows = "".join(f"http://site/,{number:01000}\n" for number in range(30_000))
     (tmp_path / "shop.csv").write_text(f"site,sku\n{rows}")
@@ -221,6 +222,7 @@ def test_unsupported_extension_is_rejected_early(swarm: Swarm, api: FakeApi, tmp
 # Write errors
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [["results"], ["results", "-f", "csv"], ["ls"], ["ls", "--json"], ["--help"], ["show", "TASK"]],
@@ -239,6 +241,7 @@ def test_full_disk_on_stdout_is_one_line_error(swarm: Swarm, api: FakeApi, comma
     assert ran.stderr == "error: cannot write the output: No space left on device\n"
 
 
+@pytest.mark.slow
 def test_broken_pipe_is_silent(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
     api.finish(next(iter(api.tasks)), {"title": "x" * 1_000_000})

@@ -41,6 +41,7 @@ def test_service_gets_the_same_settings_and_no_secret_in_its_arguments(tmp_path)
     assert "sesame" not in str(service)
 
 
+@pytest.mark.systemd
 def test_systemd_reads_the_arguments_and_variables_unchanged(tmp_path, monkeypatch):
     directory = tmp_path / "100%h \\"
     directory.mkdir()

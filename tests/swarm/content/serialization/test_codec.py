@@ -69,6 +69,7 @@ def test_every_supported_type_arrives_unchanged():
         assert_same(send(value), value)
 
 
+@pytest.mark.slow
 def test_nested_values_arrive_unchanged():
     rng = random.Random(1)
     for _ in range(400):

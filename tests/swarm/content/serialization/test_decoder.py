@@ -34,6 +34,7 @@ def array_nodes(dtype, shape, size_bytes=0):
     return [["list", shape, [], 0], ["numpy.array", [dtype, None, None], [1], size_bytes]]
 
 
+@pytest.mark.slow
 def test_damaged_records_raise_only_malformed_input():
     decoded = int(run_python("-m", fuzz.__name__, "1", "4000"))
     assert 400 < decoded < 3600
@@ -69,6 +70,7 @@ def test_invalid_messagepack_is_rejected(head):
     assert not fuzz.read(fuzz.assemble(head))
 
 
+@pytest.mark.slow
 def test_keys_with_colliding_hashes_are_rejected():
     count = 50_000
     keys = b"".join((index * sys.hash_info.modulus).to_bytes(10) for index in range(count))
@@ -77,6 +79,7 @@ def test_keys_with_colliding_hashes_are_rejected():
         CODEC.decode_result(fuzz.assemble(nodes, keys))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("package", "value"), [("numpy", np.eye(2)), ("pandas", FRAME), ("pyarrow", FRAME)])
 def test_missing_package_is_named(package, value):
     program = f"""

@@ -61,6 +61,7 @@ async def test_login_that_keeps_its_cookie_is_verified_by_the_prices(success):
     assert await log_in(Shop(success=success, keeps_cookie=True)) == (VERIFIED, ["/login"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_generated_logins_never_pass_for_what_they_are_not(seed):
     rng = random.Random(seed)

@@ -2,8 +2,12 @@ from __future__ import annotations
 
 import struct
 
+import pytest
+
 from harness.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
+
+pytestmark = pytest.mark.browser
 
 LIST = """
 let count = 0;

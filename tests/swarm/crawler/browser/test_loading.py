@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 
+import pytest
 import trio
 
 from harness.sites import open_site, reply
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
+
+pytestmark = pytest.mark.browser
 
 PRELUDE = """
 const $ = (selector) => document.querySelector(selector), main = $('main');

@@ -19,6 +19,7 @@ def find_request(site, target):
     return next(request for request in site.requests if request.target == target)
 
 
+@pytest.mark.browser
 async def test_requests_carry_the_crawlers_identity_and_only_their_sites_credentials():
     def allow(request):
         return reply(b"shared", headers={"Access-Control-Allow-Origin": request.headers["origin"]})
@@ -64,6 +65,7 @@ async def test_requests_carry_the_crawlers_identity_and_only_their_sites_credent
     assert rendered.warnings == (f"the page's request for {site.url}/item failed: DELETE requests are not sent",)
 
 
+@pytest.mark.browser
 async def test_scripts_cannot_read_the_jobs_secrets():
     def echo(request):
         return reply(request.headers.get("x-key", "none").encode(), headers={"Access-Control-Allow-Origin": "*"})
@@ -80,6 +82,7 @@ async def test_scripts_cannot_read_the_jobs_secrets():
     assert (select(foreign), select(own)) == (["none"], ["csrf=2"])
 
 
+@pytest.mark.browser
 async def test_browser_and_jar_send_the_same_cookies():
     headers = ["flag", "__Host-a=1; Secure; Path=/", "b=2; Max-Age=60.0", "c=3; Path=/other", "d=4; SameSite=None"]
     jar = Cookies()
@@ -104,6 +107,7 @@ def test_subdomain_that_does_not_exist_is_only_a_warning():
     )
 
 
+@pytest.mark.browser
 async def test_pages_share_static_scripts_within_a_job_and_nothing_else():
     source = """(async () => {
         if (history.state || innerWidth != 1280 || innerHeight != 800) show('unexpected window');
@@ -130,6 +134,7 @@ async def test_pages_share_static_scripts_within_a_job_and_nothing_else():
     assert sorted(site.paths) == ["/"] * 4 + ["/app.js"] * 2 + ["/live.js"] * 4
 
 
+@pytest.mark.browser
 async def test_page_with_a_failed_request_does_not_look_complete():
     class ExhaustedGate(Gate):
         async def enter(self, host, *, has_crawl_delay):
@@ -173,6 +178,7 @@ async def test_page_with_a_failed_request_does_not_look_complete():
     assert not [path for path in site.paths if path.startswith(("/private", "/feed", "/frame"))]
 
 
+@pytest.mark.browser
 async def test_only_requests_that_the_page_depends_on_are_warnings():
     tracker = "fetch(new URL('/private/hit', document.currentScript.src)).then(() => {})"
     with open_site({"/t.js": script(tracker)}) as other:

@@ -27,6 +27,8 @@ from tests.process_state import Baseline, find_descendants, list_processes
 from tests.swarm.crawler.browser import escape
 from tests.swarm.crawler.browser.harness import open_renderer, page, select
 
+pytestmark = pytest.mark.browser
+
 REPOSITORY = Path(__file__).parents[4]
 DROP_IN = "deploy/swarm-worker-render.conf"
 #: prctl(PR_SET_MDWE), which systemd uses for MemoryDenyWriteExecute. It needs Linux 6.3.
@@ -47,6 +49,7 @@ trio.run(main)
 """
 
 
+@pytest.mark.netns
 def test_no_kind_of_request_reaches_a_refused_host_or_a_disallowed_path():
     arrivals = {}
     for mode in ("guarded", "unguarded"):

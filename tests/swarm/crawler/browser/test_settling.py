@@ -3,6 +3,7 @@ from __future__ import annotations
 import threading
 from functools import partial
 
+import pytest
 import trio
 
 from harness.sites import open_site, reply
@@ -10,6 +11,8 @@ from swarm.crawler.browser.interception import MAX_THROTTLED_REQUESTS
 from swarm.model import Reason
 from swarm.web.gate import Gate
 from tests.swarm.crawler.browser.harness import open_renderer, page, script, select
+
+pytestmark = pytest.mark.browser
 
 
 def slow(response):

@@ -37,6 +37,7 @@ def site(pages):
         yield served
 
 
+@pytest.mark.slow
 def test_selectors_are_checked_on_similar_pages(site):
     url = f"{site.url}/p/green"
     job = JobDefinition("crawl", [url], {"example": EXAMPLES, "extract": {"link": "a::text"}, **LOCAL})
@@ -78,6 +79,7 @@ def test_a_cell_of_a_grid_is_selected_by_its_column(site, pages):
     assert learned.warnings == []
 
 
+@pytest.mark.slow
 def test_a_field_that_most_similar_pages_lack_gets_a_warning(site, pages):
     for name in ("green", "red"):
         pages[f"/p/{name}"] = product(name, "1,00", "<i class=stock>In stock</i>")
@@ -119,6 +121,7 @@ def test_a_page_that_only_the_worst_candidates_match_is_not_similar(site, pages)
     assert learned.warnings == []
 
 
+@pytest.mark.slow
 def test_a_resumed_crawl_keeps_its_selectors(site, pages, tmp_path, monkeypatch):
     for name in ("CONFIG", "DATA", "STATE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))

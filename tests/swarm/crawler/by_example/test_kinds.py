@@ -12,6 +12,8 @@ from swarm.crawler.extract.parse import extract
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.links.scope import matches
 
+pytestmark = pytest.mark.slow
+
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}
 PRICES = {"Assam": "12.50", "Bancha": "9.90", "Ceylon": "7.20", "Dooars": "8.10", "Earl": "6.30", "Fujian": None}
@@ -143,7 +145,7 @@ def test_the_users_choice_of_pages_is_kept():
     assert list(learned.job["extract_from"]) == ["/p/*", "/contact"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(("template", "option"), [("bare", "--extract-from"), ("beside", "--each")])
 def test_a_crawl_counts_the_pages_that_it_left_out(template, option, tmp_path, monkeypatch, capsys):
     for name in ("CONFIG", "DATA", "STATE"):

@@ -1,5 +1,7 @@
 """A learned row selector keeps the records that lack a field on later pages, or a warning says that it may not."""
 
+import pytest
+
 from harness.sites import open_site, reply
 from swarm.crawler.by_example.job import learn_selectors
 from swarm.crawler.extract.parse import extract
@@ -38,6 +40,7 @@ def test_records_are_told_from_a_menu_by_their_container():
     assert learn(f"<nav><ul>{CATEGORIES}</ul></nav><ul>{{}}</ul>", sold_out="Black pot") == (NAMES, [])
 
 
+@pytest.mark.slow
 def test_an_excluded_element_gives_a_warning_unless_the_first_page_has_it_too():
     frame = f"<ul>{CATEGORIES}{{}}</ul>"
 
@@ -47,6 +50,7 @@ def test_an_excluded_element_gives_a_warning_unless_the_first_page_has_it_too():
     assert "/shop/page/2" in warning
 
 
+@pytest.mark.slow
 def test_the_report_says_if_the_selector_needs_certain_parts():
     _, report = learn(f"<ul>{CATEGORIES}{{}}</ul>", sold_out=None, messages="report")
     assert report[2] == "--each leaves out every .item that contains none of these: a, img, span"

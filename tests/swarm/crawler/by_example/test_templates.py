@@ -124,6 +124,7 @@ def test_a_template_that_was_not_sampled_is_still_extracted():
     assert read_auto(pages, "product", [*pages][:6])["/item/9"][0]["price"] == 4
 
 
+@pytest.mark.slow
 def test_a_paragraph_that_begins_every_text_is_left_out():
     pages = build_blog("<p>This story has been discussed by our readers (0 comments).</p>")
     pages["/Blackjar"] = pages["/Blackjar"].replace("(0 ", "(12 ")
@@ -276,6 +277,7 @@ def sample_site(pages, root=None, start="/", **options):
         return site.paths, job.spec
 
 
+@pytest.mark.slow
 def test_sampling_is_limited_and_finds_the_template_among_many_other_pages():
     others = {f"/{letter}/help": "<h1>Help</h1>" for letter in "abcdefghijklmnopqrstuvwxyz"}
     pages = build_shop(40) | others
@@ -286,6 +288,7 @@ def test_sampling_is_limited_and_finds_the_template_among_many_other_pages():
     assert spec[TEMPLATES]
 
 
+@pytest.mark.slow
 def test_sampling_obeys_robots_txt_and_the_limits_of_the_job():
     pages = build_shop()
     pages["/"] += link_to(["/logout", "/cart?action=delete"])
@@ -385,6 +388,7 @@ def generate_site(seed, page_type, *, has_extras):
     return {"/": show("Teaware", index.format(f"<ol>{link_to(pages)}</ol>")), **pages}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_type", ["product", "article"])
 def test_a_menu_entry_a_sidebar_and_another_url_never_change_the_rows(page_type):
     for seed in range(12):
@@ -400,6 +404,7 @@ def test_a_menu_entry_a_sidebar_and_another_url_never_change_the_rows(page_type)
         assert read_auto(plain | aliases, page_type, ["/", "/shelf/100", "/shelf/101", *aliases]) == expected, seed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_menu_entry_and_a_sidebar_never_change_the_rows_of_examples(seed):
     pages = generate_site(seed, "product", has_extras=True)

@@ -66,6 +66,7 @@ async def job():
         yield Job(parser)
 
 
+@pytest.mark.slow
 async def test_one_section_in_ten_is_rendered_with_all_pages_in_flight(job):
     site = {}
     for section in "abcdefghij":
@@ -127,6 +128,7 @@ async def test_one_equal_page_does_not_settle_scripts_that_change_the_text_or_lo
     assert b'"price":"5"' in (await job.read("/tea/2", product("Tea", ""), product("Tea"))).records
 
 
+@pytest.mark.slow
 async def test_sample_corrects_a_wrong_decision_and_reports_it(job):
     await job.read("/tea/0", product("Tea", ""))
     results = [await job.read(f"/tea/{n}", product("Tea", ""), product("Tea")) for n in range(SAMPLE_INTERVAL + 2)]

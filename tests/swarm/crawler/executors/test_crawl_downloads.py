@@ -62,6 +62,7 @@ async def test_other_bodies_are_downloaded_up_to_their_limit(
         await crawl_huge_file(content_type, spec)
 
 
+@pytest.mark.slow
 async def test_sitemap_may_have_50_mib_unless_the_owner_lowered_the_limit() -> None:
     with open_site({"/": reply(bytes(50 * 1024**2))}) as site:
         async with open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher:

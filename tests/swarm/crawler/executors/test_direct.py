@@ -1,5 +1,6 @@
 """The rate limit of ``swarm try`` and ``--example``."""
 
+import pytest
 import trio
 
 from harness.sites import open_site, reply
@@ -26,6 +27,7 @@ async def test_concurrent_requests_are_spaced_per_host(autojump_clock):
     assert sorted(times) == [("a", 0), ("a", 0.5), ("a", 1), ("b", 0)]
 
 
+@pytest.mark.slow
 async def test_page_and_its_requests_pass_the_same_gate():
     class CountingGate(Gate):
         requests = 0

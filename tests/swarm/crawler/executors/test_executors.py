@@ -423,6 +423,7 @@ def test_an_unknown_kind_is_a_key_error() -> None:
         load_executors(plugins=[])["teleport"]
 
 
+@pytest.mark.slow
 def test_no_parser_is_loaded_until_something_is_scraped() -> None:
     import subprocess
     import sys

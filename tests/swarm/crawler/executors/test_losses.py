@@ -4,6 +4,7 @@ import gzip
 import zlib
 
 import msgspec
+import pytest
 
 from harness.sites import open_site, reply
 from swarm.content.cid import raw_cid
@@ -127,6 +128,7 @@ CASES = {
 }
 
 
+@pytest.mark.slow
 async def test_unread_content_is_reported_if_it_may_have_requested_data():
     # The cases share one parser process, which takes longer to start than they take to run.
     pages = {f"/{number}": reply(body) for number, (_, body, _, _) in enumerate(CASES.values())}

@@ -105,6 +105,7 @@ def match_ids(page, text):
     return [row.first(ids, "id") for row in page.rows(read_selector("each", text), [ids])]
 
 
+@pytest.mark.browser
 def test_generated_selectors_match_as_in_chromium(tmp_path):
     rng = random.Random(SEED)
     documents = [generate_document(rng) for _ in range(DOCUMENTS)]

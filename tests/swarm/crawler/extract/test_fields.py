@@ -135,6 +135,7 @@ def test_depth_of_malformed_json_is_limited_in_every_process() -> None:
     assert extract_field("[" * 250 + "7," + "]" * 250, "json:") is None
 
 
+@pytest.mark.slow
 async def test_main_content_is_converted_to_markdown(monkeypatch: pytest.MonkeyPatch) -> None:
     story = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
     page = f"<nav><a href=/>Home</a></nav><main><h1>Sencha</h1><p>{story}<a href=/uji>Uji</a><ul><li>50 g</ul></main>"
@@ -154,6 +155,7 @@ async def test_main_content_is_converted_to_markdown(monkeypatch: pytest.MonkeyP
     assert extracted["title"] == "Sencha"
 
 
+@pytest.mark.slow
 async def test_heading_outside_main_content_is_included_once() -> None:
     tea = "<h1>Green <b>tea</b></h1>"
     story = f"<h2>Leaves</h2><p>{'They are steamed at once, and rolled until they look like needles. ' * 4}"

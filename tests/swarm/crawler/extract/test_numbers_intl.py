@@ -15,6 +15,8 @@ from harness.tied import tied
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.values import number_in
 
+pytestmark = pytest.mark.slow
+
 #: Each locale with its currency.
 _PAIRS = """
     en-US:USD en-GB:GBP en-IN:INR de-DE:EUR de-CH:CHF fr-FR:EUR fr-CA:CAD es-ES:EUR es-MX:MXN pt-BR:BRL it-IT:EUR

@@ -210,6 +210,7 @@ def test_at_least_one_selector_is_required() -> None:
         check_selectors({})
 
 
+@pytest.mark.slow
 def test_page_and_record_limits_are_enforced() -> None:
     with pytest.raises(MalformedInput, match="bytes"):
         extract_one("p::text", bytes(MAX_PAGE_BYTES + 1))

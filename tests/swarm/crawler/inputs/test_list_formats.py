@@ -111,6 +111,7 @@ def test_invalid_or_ambiguous_json_is_rejected(read: Read, text: str, error: str
         read(text)
 
 
+@pytest.mark.slow
 def test_json_beyond_a_limit_is_rejected(read: Read) -> None:
     for text, error in (
         ("[" * 100_000, "nested too deeply"),
@@ -211,6 +212,7 @@ def test_damaged_and_oversized_workbooks_are_rejected(read: Read) -> None:
             read(content)
 
 
+@pytest.mark.slow
 def test_a_small_workbook_cannot_expand_without_limit(read: Read) -> None:
     padded = make_workbook(*([1] for _ in range(MAX_CHARACTERS // 32_000 + 1)))
     for (cell,) in padded.active:

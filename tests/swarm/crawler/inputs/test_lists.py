@@ -29,6 +29,7 @@ def read(data: bytes) -> list[ListedUrl | InvalidLine]:
         return [entry for entry in read_list(lines).entries if isinstance(entry, ListedUrl | InvalidLine)]
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(URLS, WRAPPERS), min_size=1, max_size=6), ENCODINGS, LINE_ENDS)
 def test_a_list_gives_the_urls_that_were_typed(lines: list[tuple[str, str]], encoding: str, end: str) -> None:
     parsed = read("".join(around.format(url) + end for url, around in lines).encode(encoding))
@@ -37,6 +38,7 @@ def test_a_list_gives_the_urls_that_were_typed(lines: list[tuple[str, str]], enc
     assert len(parsed) == len(lines)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(URLS, CELLS, CELLS), min_size=1, max_size=6),
     st.sampled_from(["excel", "unix", "excel-tab"]),
@@ -135,6 +137,7 @@ def test_mistyped_url_gets_a_suggestion(typed: str, hint: str) -> None:
     assert entry.hint == hint
 
 
+@pytest.mark.slow
 def test_a_row_of_a_million_empty_cells_is_read() -> None:
     (entry,) = read(b"https://shop.example/a" + b"," * 1_000_000)
 

@@ -29,7 +29,9 @@ def state(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "here"))
 
 
-@pytest.fixture(params=["trees.csv", "trees.sqlite", "s3://tea/trees.jsonl", "postgresql"])
+@pytest.fixture(
+    params=["trees.csv", "trees.sqlite", "s3://tea/trees.jsonl", pytest.param("postgresql", marks=pytest.mark.postgres)]
+)
 def output(request):
     if request.param.startswith("s3:"):
         request.getfixturevalue("bucket")
@@ -46,6 +48,7 @@ def write(output, run, rows, report):
     return written
 
 
+@pytest.mark.slow
 def test_only_whole_rows_count_and_only_incomplete_content_is_unprotected(output, tmp_path, monkeypatch):
     write(output, "1", [OAK, ELM], COMPLETE)
     for column in ("_error", "_warning"):
@@ -65,6 +68,7 @@ def report_gaps(*gaps):
     return JobReport(job=JOB, findings=gaps)
 
 
+@pytest.mark.slow
 def test_an_output_is_protected_from_gaps_that_its_previous_run_did_not_have(output):
     write(output, "1", [OAK, ELM, FIR], report_gaps(PARTIAL_ROWS.create(2)))
     for gaps in ([PARTIAL_ROWS.create(3)], [PARTIAL_ROWS.create(2), PARTIAL_PAGES.create()], [PARTIAL_PAGES.create()]):
@@ -117,6 +121,7 @@ def test_a_marker_without_gaps_protects_the_output_until_the_next_write(rest, tm
     assert write("trees.csv", "4", [OAK], INCOMPLETE) == 1
 
 
+@pytest.mark.slow
 def test_an_incomplete_run_may_create_but_not_replace_an_unreadable_object(bucket, monkeypatch):
     monkeypatch.setattr(Bucket, "read_size", lambda _: None)
 
@@ -127,6 +132,7 @@ def test_an_incomplete_run_may_create_but_not_replace_an_unreadable_object(bucke
     assert "_swarm-probe" not in [item["Key"] for item in bucket.list_objects_v2(Bucket="tea")["Contents"]]
 
 
+@pytest.mark.slow
 def test_unreadable_object_is_kept_if_the_service_ignores_conditions(bucket, monkeypatch):
     write("s3://tea/locked/trees.csv", "1", [OAK, ELM, FIR], COMPLETE)
     serve = DomainDispatcherApplication.__call__

@@ -100,6 +100,7 @@ def test_existing_file_survives_unreachable_site(swarm: Swarm, api: FakeApi) -> 
     assert Path("new.csv").read_text() == "_url\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["pages.jsonl", "pages.csv", "pages.parquet", "pages.sqlite"])
 def test_killed_export_resumes_without_duplicates(swarm: Swarm, api: FakeApi, name: str) -> None:
     finish(swarm, api, *({"title": f"page {number}"} for number in range(MANY)))
@@ -268,6 +269,7 @@ def test_an_empty_run_may_replace_an_empty_file(swarm: Swarm, api: FakeApi, name
     assert [swarm("results", "-o", name).code for _ in range(2)] == [0, 0]
 
 
+@pytest.mark.slow
 def test_a_run_without_values_keeps_the_object_in_a_bucket(swarm: Swarm, api: FakeApi, bucket: Any) -> None:
     finish(swarm, api, {"title": "Sencha"})
     swarm("results", "-o", "s3://tea/pages.csv")
@@ -453,6 +455,7 @@ def test_parquet_types_are_lossless(swarm: Swarm, api: FakeApi) -> None:
     assert (rows[1]["x"], rows[1]["mixed"], rows[1]["big"], rows[1]["tags"]) == (0.5, "7a", "1", '["a",null]')
 
 
+@pytest.mark.slow
 def test_parquet_accepts_large_rows(swarm: Swarm) -> None:
     text = "tea " * 5_000_000
 
@@ -479,6 +482,7 @@ def test_unsupported_scheme_is_rejected_early(swarm: Swarm, api: FakeApi, place:
 # ── buckets ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["pages.csv", "pages.jsonl"])
 def test_s3_object_matches_file(swarm: Swarm, api: FakeApi, bucket: Any, name: str) -> None:
     finish(swarm, api, {"title": "one"}, {"title": "zwei €"})
@@ -491,6 +495,7 @@ def test_s3_object_matches_file(swarm: Swarm, api: FakeApi, bucket: Any, name: s
     assert bucket.get_object(Bucket="tea", Key=f"shop/{name}")["Body"].read() == Path(name).read_bytes()
 
 
+@pytest.mark.slow
 def test_archive_in_a_bucket_matches_file(swarm: Swarm, api: FakeApi, bucket: Any) -> None:
     finish(swarm, api, {"title": "one"})
     swarm("results", "-o", "job.car")
@@ -499,6 +504,7 @@ def test_archive_in_a_bucket_matches_file(swarm: Swarm, api: FakeApi, bucket: An
     assert bucket.get_object(Bucket="tea", Key="job.car")["Body"].read() == Path("job.car").read_bytes()
 
 
+@pytest.mark.slow
 def test_missing_bucket_or_credentials_fail_early(
     swarm: Swarm, api: FakeApi, bucket: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -515,6 +521,7 @@ def test_missing_bucket_or_credentials_fail_early(
     assert "set AWS_ACCESS_KEY_ID" in result.err
 
 
+@pytest.mark.slow
 def test_s3_endpoint_without_scheme_is_reported(swarm: Swarm, bucket: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", os.environ["AWS_ENDPOINT_URL"].removeprefix("http://"))
     swarm("submit", "http://site/1")
@@ -525,6 +532,7 @@ def test_s3_endpoint_without_scheme_is_reported(swarm: Swarm, bucket: Any, monke
     assert "set AWS_ENDPOINT_URL to a URL" in result.err
 
 
+@pytest.mark.slow
 def test_other_s3_providers_get_no_optional_checksum(swarm: Swarm, api: FakeApi, bucket: Any) -> None:
     finish(swarm, api, {"title": "one"})
     assert swarm("results", "-o", "s3://tea/pages.csv").code == 0

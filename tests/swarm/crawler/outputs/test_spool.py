@@ -6,6 +6,8 @@ import tracemalloc
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from swarm.crawler.outputs.spool import Spool
 
 FIRST = "1" * 36
@@ -35,6 +37,7 @@ def test_entries_of_earlier_releases_are_downloaded_again(tmp_path: Path) -> Non
         assert list(spool) == [b"new", b"current"]
 
 
+@pytest.mark.slow
 def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> None:
     count = 5_000
     with closing(Spool(tmp_path, ["run"])) as spool:
@@ -49,6 +52,7 @@ def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> No
     assert peak_bytes < count * len(FIRST)
 
 
+@pytest.mark.slow
 def test_a_resumed_spool_does_not_list_its_tasks_in_memory(tmp_path: Path) -> None:
     count = 5_000
     with closing(Spool(tmp_path, ["run"])) as spool:

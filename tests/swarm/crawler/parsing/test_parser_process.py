@@ -27,6 +27,8 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.tools import tools_for
 from tests.process_state import Baseline
 
+pytestmark = pytest.mark.slow
+
 TITLE = {"title": "h1::text"}
 
 

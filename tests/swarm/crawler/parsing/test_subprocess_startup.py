@@ -20,6 +20,8 @@ from rendezvous.crawler.preview import Preview, Previews
 from swarm.crawler.parsing.parser import open_parser
 from tests.swarm.crawler.parsing.test_parser_process import extract, page
 
+pytestmark = pytest.mark.slow
+
 BREAK_INSTALLATION_AND_PARSE = """
 import asyncio, pathlib, trio
 from rendezvous.crawler.page_parser import PageParser

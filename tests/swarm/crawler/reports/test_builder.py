@@ -107,6 +107,7 @@ def test_unread_results_are_never_complete():
     assert not report_status(JOB).is_complete
 
 
+@pytest.mark.slow
 def test_memory_does_not_grow_with_the_job():
     builder = ReportBuilder(JOB)
 

@@ -162,6 +162,7 @@ def test_other_numbers_are_not_a_total_that_was_missed(html):
     assert summarize((html, TEN_ROWS)) == ""
 
 
+@pytest.mark.slow
 def test_page_without_scripts_is_inspected_if_it_prints_a_total():
     (hints,) = read_hints({"page": b"<p>1 to 10 of 113"}, timeout_s=TEST_TIMEOUT_S).values()
     assert list(hints.ranges) == [(1, 10, 113)]
@@ -208,12 +209,14 @@ def test_job_that_renders_reports_counts_instead():
     ]
 
 
+@pytest.mark.slow
 def test_samples_are_inspected_in_a_parser_process():
     hints = read_hints({"article": ARTICLE.encode(), "shell": SHELL.encode()}, timeout_s=TEST_TIMEOUT_S)
 
     assert {name: page.is_shell for name, page in hints.items()} == {"article": False, "shell": True}
 
 
+@pytest.mark.slow
 def test_a_sample_that_takes_too_long_is_reported():
     bodies = {"static": b"<h1>Tea</h1>", "nested": (SCRIPT + "<div>" * 100_000).encode()}
     builder = ReportBuilder(JOB)

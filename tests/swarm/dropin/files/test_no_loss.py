@@ -16,6 +16,7 @@ from swarm.content.file_archive import Action
 from swarm.dropin.files import changes, kept, writing
 from swarm.errors import SwarmError
 from swarm.process import platform
+from tests.seeds import list_seeds
 from tests.swarm.dropin.files.test_returned import pack, read_tree, receive
 
 TRACED = {module.__file__ for module in (kept, writing, platform)}
@@ -90,9 +91,10 @@ def apply_with_events(data, entries, events):
     return code != 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("new_program")
 @pytest.mark.parametrize("can_exchange", [True, False])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", list_seeds(6))
 def test_no_version_of_the_user_is_lost(tmp_path, monkeypatch, seed, can_exchange):
     if not can_exchange:
         monkeypatch.setattr(platform, "_rename", lambda *_: False)  # as on NFS

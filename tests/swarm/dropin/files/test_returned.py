@@ -127,6 +127,7 @@ def test_an_append_does_not_reach_another_name_of_its_file(project):
     assert read_tree(project.top) == project.before | {"data/hard.txt": b"mine!"}
 
 
+@pytest.mark.slow
 def test_a_million_files_are_refused(project):
     entry = pack(project.data / "NUMBER!")
     with pytest.raises(SwarmError, match="more than 100,000 files"):
@@ -349,6 +350,7 @@ def test_a_path_cannot_be_shared_in_both_ways(project):
         parse_options(files=project.top / "private", read=project.data / "out")
 
 
+@pytest.mark.git
 def test_the_summary_names_replaced_files_that_git_tracks(project, caplog):
     write_files(project.data, {"compose.yaml": "mine"})
     for arguments in (["init", "-q"], ["add", "data/compose.yaml"]):

@@ -96,6 +96,7 @@ def test_a_file_that_is_named_by_itself_is_sent_with_a_warning(data):
     assert (root.withheld, root.doubtful) == ({"other.key"}, {"water.key", "token.json", ".Renviron"})
 
 
+@pytest.mark.slow
 def test_a_later_run_sends_only_what_has_changed(data):
     rng = random.Random(1)
     for number in range(400):

@@ -42,6 +42,7 @@ async def open_shell(*command):
         await shell.close()
 
 
+@pytest.mark.slow
 async def test_a_connection_that_nobody_reads_does_not_delay_another():
     data = bytes(1_000_000) + random.Random(0).randbytes(20_000_000)
     async with contextlib.AsyncExitStack() as stack:
@@ -179,6 +180,7 @@ async def test_the_rest_of_a_file_that_cannot_be_written_is_not_run(tmp_path):
     assert not (tmp_path / "ran").exists()
 
 
+@pytest.mark.sandbox
 async def test_a_copy_of_the_directory_does_not_count_as_shared(tmp_path):
     (tmp_path / "work").mkdir()
     (tmp_path / "copy").mkdir()
@@ -226,6 +228,7 @@ async def test_a_host_gets_no_other_variables_before_it_is_known_to_share_the_fi
     assert "hunter2" not in (tmp_path / "received").read_text()
 
 
+@pytest.mark.sandbox
 @pytest.mark.parametrize(
     ("mount", "expected"), [("true", True), ('mount --bind -o ro "$0"', False), ("mount -t tmpfs none", False)]
 )

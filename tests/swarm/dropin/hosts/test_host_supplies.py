@@ -22,6 +22,7 @@ from swarm.functions.distributions import normalize_name
 OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "listed"),
     [
@@ -179,6 +180,7 @@ def test_a_directory_that_others_can_enter_is_not_used(tmp_path, monkeypatch):
         assert not workspace.is_relative_to(tmp_path)
 
 
+@pytest.mark.slow
 def test_the_import_of_the_root_changes_no_variable_that_hosts_could_inherit():
     program = """import sys, rendezvous.private
 sys.addaudithook(lambda event, arguments: event == "os.putenv" and print(arguments[0]))

@@ -16,7 +16,7 @@ CONFIG = "Host lab1 alias\n  HostName 127.0.0.1\n  User maria\nHost *\n  ProxyCo
 
 
 @pytest.fixture(autouse=True)
-def _use_own_configuration(tmp_path, monkeypatch):
+def _use_own_configuration(tmp_path, monkeypatch, needs_ssh):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))

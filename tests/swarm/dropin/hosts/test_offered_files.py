@@ -307,6 +307,7 @@ def test_an_open_file_shows_the_programs_later_writes(home):
         assert file.read() == "new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_after_edits_lost_connections_and_evictions_a_read_is_right_or_fails(home, monkeypatch, seed):
     monkeypatch.setattr(mirror, "_MAX_UNUSED_BYTES", 100_000)

@@ -84,6 +84,8 @@ show()
 """
 
 
+@pytest.mark.bindfs
+@pytest.mark.sandbox
 @pytest.mark.skipif(not os.access("/dev/fuse", os.W_OK), reason="needs a FUSE file system")
 def test_a_tasks_files_are_visible_despite_the_file_systems_caches(tmp_path):
     script = """mkdir server client

@@ -135,6 +135,7 @@ def run(directory, stdout, ways, calls):
     return output.decode("latin-1").splitlines(), done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stdout", ["file", "pipe", "terminal"])
 def test_a_resumed_program_has_each_effect_once(tmp_path, stdout):
     ways = PRINTING | WRITING if stdout == "file" else PRINTING

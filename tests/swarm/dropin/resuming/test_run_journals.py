@@ -102,6 +102,7 @@ def test_turning_recording_off_neither_writes_nor_deletes(monkeypatch, tmp_path,
         record_run("new.py")
 
 
+@pytest.mark.slow
 def test_a_resumed_run_that_loses_its_records_keeps_the_earlier_ones():
     path = record_run("killed.py", is_finished=False)
     journal = Journal("/project", ["killed.py"], is_resumed=True)
@@ -111,6 +112,7 @@ def test_a_resumed_run_that_loses_its_records_keeps_the_earlier_ones():
     assert Journal("/project", ["killed.py"], is_resumed=True).records == [Started(1, {})]
 
 
+@pytest.mark.slow
 def test_consecutive_writes_are_recorded_as_one(tmp_path):
     path = tmp_path / "journal"
     path.touch()

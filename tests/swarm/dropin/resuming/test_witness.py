@@ -50,6 +50,7 @@ def list_read(task, directory):
     return [(one.kind, os.fsdecode(one.name).removeprefix(f"{directory}/")) for one in task.read]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "kind", "name"),
     [
@@ -105,6 +106,7 @@ def test_functions_that_the_program_already_holds_are_observed(record, tmp_path,
     assert ("file", "data") in list_read(record("read('data')", before=before)[-1], tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "written"),
     [
@@ -185,6 +187,7 @@ KNOWN_WRITES = [
 ]
 
 
+@pytest.mark.slow
 def test_one_byte_in_an_unknown_file_prevents_reuse_whatever_else_a_call_writes(record, tmp_path_factory, monkeypatch):
     elsewhere = tmp_path_factory.mktemp("elsewhere")
     monkeypatch.setenv("FAR", str(elsewhere / "file"))
@@ -277,6 +280,7 @@ def test_a_background_job_that_has_ended_does_not_count_for_later_calls(record):
     assert [tasks.is_complete(("job", number)) for number in range(4)] == [False, False, True, True]
 
 
+@pytest.mark.slow
 def test_threads_and_awaited_processes_are_not_background_jobs(record):
     calls = [
         "threading.Thread(target=time.sleep, args=(60,), daemon=True).start()",
@@ -291,6 +295,7 @@ def test_threads_and_awaited_processes_are_not_background_jobs(record):
     assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == calls
 
 
+@pytest.mark.slow
 def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
     calls = ["os.system('echo 1 >> lines')", "os.system('cp main.py ima$1ge')", "save('folder/a'); save('.hidden')"]
     *records, last = [Started(0, {}), *record(*calls, before=WRITERS)]
@@ -483,6 +488,7 @@ def test_a_call_may_close_the_journal(record, tmp_path):
     assert records[-1].task == ("job", 2)
 
 
+@pytest.mark.slow
 def test_recording_stops_when_it_takes_too_long(record, tmp_path):
     later = "open('log', 'a'); open('new', 'w'); print(1); assert type(os.stat) is type(stat) is type(len)"
     records = record("pass", SLOW, later, is_resumed=False)
@@ -497,5 +503,6 @@ def test_waiting_does_not_use_up_the_time_for_recording(record):
     assert load(record("os.stat(Slow())", before=before, is_resumed=False)).is_complete(("job", 0))
 
 
+@pytest.mark.slow
 def test_a_resumed_run_records_everything(record):
     assert load(record(SLOW.replace("200_000", "30_000"))).is_complete(("job", 0))

@@ -119,6 +119,7 @@ async def test_idle_streams_do_not_lock_out_other_peers() -> None:
             assert await send_requests(bob, alice, PING)
 
 
+@pytest.mark.slow
 async def test_requests_are_rate_limited() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         build_dht(alice)

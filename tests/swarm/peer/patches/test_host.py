@@ -239,6 +239,7 @@ async def test_subscriptions_to_other_topics_are_ignored() -> None:
         assert set(pubsub.peer_topics) == {TOPIC}
 
 
+@pytest.mark.slow
 async def test_streams_per_peer_are_limited() -> None:
     held = 0
 
@@ -322,6 +323,7 @@ async def test_frame_fits_in_one_noise_message(monkeypatch: pytest.MonkeyPatch) 
     assert not [size for size in messages if 12 < size < 100]  # no frame tails; 12 bytes is a window update
 
 
+@pytest.mark.slow
 async def test_finished_streams_are_drained_and_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_patches, "LINGER_S", 0.3)
     async with open_host() as victim, open_untrusted_host() as mallory:
@@ -336,6 +338,7 @@ async def test_finished_streams_are_drained_and_reset(monkeypatch: pytest.Monkey
         await eventually(lambda: len(connection.muxed_conn.streams) <= before)
 
 
+@pytest.mark.slow
 async def test_closed_connections_leak_no_tasks() -> None:
     async with open_host() as hub:
         tasks = trio.lowlevel.current_statistics().tasks_living
@@ -490,6 +493,7 @@ async def test_auto_connector_is_disabled() -> None:
 # Pubsub
 
 
+@pytest.mark.slow
 async def test_burst_of_200_messages_is_delivered() -> None:
     async with open_pubsub() as (alice, sender, router), open_pubsub() as (bob, receiver, _):
         subscription = await receiver.subscribe(TOPIC)
@@ -658,6 +662,7 @@ async def test_per_subnet_peer_limit_is_disabled() -> None:
 # Process lifecycle
 
 
+@pytest.mark.slow
 async def test_shutdown_closes_all_sockets_concurrently() -> None:
     baseline = Baseline()
     async with open_host() as hub:
@@ -682,6 +687,7 @@ def test_unsupported_libp2p_version_is_rejected() -> None:
     assert "requires 0.8.1" in str(excinfo.value)
 
 
+@pytest.mark.slow
 def test_libp2p_logs_propagate_instead_of_going_to_stderr() -> None:
     program = """
         import logging, trio
@@ -710,6 +716,7 @@ def test_libp2p_logs_propagate_instead_of_going_to_stderr() -> None:
     assert done.stderr == ""
 
 
+@pytest.mark.slow
 async def test_frozen_peer_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("HEALTH_DELAY_S", "HEALTH_INTERVAL_S", "PING_S"):
         monkeypatch.setattr(host_patches, name, 0.3)

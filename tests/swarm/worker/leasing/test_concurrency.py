@@ -180,6 +180,7 @@ async def test_requests_across_sites_reach_the_limit(autojump_clock: MockClock, 
     assert job.peak == requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "concurrency",
     [Concurrency(requests=8, per_host=8), Concurrency(requests=256, per_host=8)],
@@ -200,6 +201,7 @@ async def test_loaded_root_gets_larger_polls_at_the_same_throughput(
     assert delayed_s <= 1.02 * usual_s
 
 
+@pytest.mark.slow
 async def test_delayed_polls_neither_exceed_nor_waste_the_rate_limit(autojump_clock: MockClock) -> None:
     job = await Job(["site"] * 205, rate_per_s=5.0, workers=2, report_after_s=0.8).run()
     times = [at for at, *_ in job.requests]
@@ -223,6 +225,7 @@ def test_only_executors_that_are_not_built_in_count_as_plugins() -> None:
     assert resolve_concurrency(WorkerSettings(), executors).plugin_kinds == ("fetch",)
 
 
+@pytest.mark.slow
 async def test_limit_falls_while_the_site_is_overloaded_and_then_recovers(autojump_clock: MockClock) -> None:
     def latency_s(job: Job, host: str) -> float:
         return 0.15 * job.in_flight[host] if 32 < len(job.requests) < 120 else 0.1

@@ -763,6 +763,7 @@ def test_worker_that_declines_vouchers_still_runs_other_tasks(alice: Harness) ->
     assert [effect.grant.fence for effect in effects] == [3]
 
 
+@pytest.mark.slow
 def test_stalled_uploads_stay_within_protocol_limit(alice: Harness) -> None:
     for number in range(1, 3 * MAX_SLOTS):
         alice.advance(HEARTBEAT_S)

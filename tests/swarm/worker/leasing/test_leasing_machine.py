@@ -5,6 +5,7 @@ from __future__ import annotations
 import uuid
 
 import attrs
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -13,6 +14,8 @@ from swarm.protocol.poll import Done, Grant, Outcome, PollRequest, PollResponse,
 from swarm.wire import Announcement, ErrorBody, Hello, Offer, TaskBody
 from swarm.worker.leasing.effects import Effect, Start, Stop
 from swarm.worker.leasing.state_machine import Stage, StateMachine
+
+pytestmark = pytest.mark.slow
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"

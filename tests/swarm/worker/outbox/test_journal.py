@@ -145,6 +145,7 @@ async def test_only_recent_accepted_results_are_retained(
             assert [record.fence for record in journal.accepted_before(1)] == [3, 4]
 
 
+@pytest.mark.slow
 def test_outcome_survives_sigkill_after_put(tmp_path: Path) -> None:
     program = """
 import os, pathlib, sys, trio

@@ -57,6 +57,7 @@ def test_the_example_can_be_in_any_row_and_other_rows_can_lack_a_field():
     assert learn(html, {"name": "Black tea", "price": "9.90"})[1] == [*ROWS, {"name": "Sold out", "price": None}]
 
 
+@pytest.mark.slow
 def test_the_example_can_be_late_in_a_long_list():
     teas = [(f"Tea {chr(0x4E00 + number)}", 0.5 + (number < 5)) for number in range(150)]
     rows = [{"name": name, "price": price} for name, price in teas]

@@ -1,0 +1,36 @@
+"""A record of the tests that have passed, with which an interrupted run continues."""
+
+from pathlib import Path
+
+import pytest
+
+
+def pytest_addoption(parser):
+    parser.addoption("--passed-file", type=Path, help="leave out the tests in this file, and add those that pass")
+
+
+def pytest_configure(config):
+    if path := config.getoption("passed_file"):
+        config.pluginmanager.register(Progress(path))
+
+
+class Progress:
+    def __init__(self, path):
+        self._path = path
+        self._passed_call = None
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_collection_modifyitems(self, items):
+        yield  # pytest-xdist adds groups to the IDs
+        passed = set(self._path.read_text().splitlines())
+        items[:] = [item for item in items if repr(item.nodeid) not in passed]
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self, item):
+        report = yield
+        if report.passed and report.when == "call":
+            self._passed_call = item
+        if report.passed and report.when == "teardown" and self._passed_call is item:
+            with self._path.open("a") as file:
+                file.write(f"{item.nodeid!r}\n")  # the quotes keep a truncated line from naming another test
+        return report

@@ -1,0 +1,101 @@
+"""The plugins that decide which tests run."""
+
+import os
+import subprocess
+import sys
+import textwrap
+
+import pytest
+
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import PROJECT
+
+pytestmark = pytest.mark.slow
+
+PLUGINS = ["xdist.plugin", *(f"tests.plugins.{name}" for name in ("services", "selection", "progress", "cpu_limit"))]
+KINDS = """
+    @pytest.fixture
+    def server(needs_redis): ...
+    @pytest.fixture
+    def queue(server): ...
+    def test_quick(): ...
+    def test_service(queue): ...
+    @pytest.mark.parametrize("size", [1, pytest.param(2, marks=pytest.mark.slow)])
+    def test_sizes(size): ...
+    @pytest.mark.slow
+    @pytest.mark.smoke
+    def test_smoke(): ...
+    @pytest.mark.exhaustive
+    def test_seed(): ...
+"""
+
+
+@pytest.fixture
+def run_tests(tmp_path):
+    """Run tests on a machine without Redis. Return the outcome of each by name, and the output."""
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = slow\n smoke\n exhaustive\n long\n")
+    environment = os.environ | {"PATH": "", "PYTHONPATH": str(PROJECT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+    def run(source, *options):
+        (tmp_path / "test_it.py").write_text("import os, time, pytest\n" + textwrap.dedent(source))
+        command = [sys.executable, "-m", "pytest", "-rA", *(f"-p{name}" for name in PLUGINS), *options]
+        output = subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False
+        ).stdout
+        results = (line.split()[:2] for line in output.splitlines() if line.startswith(("PASSED", "FAILED", "ERROR")))
+        return {name.partition("::test_")[2]: outcome for outcome, name in results}, output
+
+    return run
+
+
+def test_the_default_run_counts_what_it_leaves_out(run_tests):
+    outcomes, output = run_tests(KINDS, "-n2", "-m", "not long", "--count-left-out")
+    assert outcomes == {"quick": "PASSED", "sizes[1]": "PASSED", "smoke": "PASSED"}
+    assert output.splitlines()[-5:] == [
+        "3 tests were left out:",
+        "      1 need a service, such as PostgreSQL, a browser or a sandbox",
+        "      1 are slow",
+        "      1 are run only before a release",
+        "To run every test and check, as root: ./scripts/test --all",
+    ]
+
+
+@pytest.mark.parametrize(("options", "expected"), [((), {}), (("--require-services",), {"service": "ERROR"})])
+def test_a_missing_service_is_named(run_tests, options, expected):
+    outcomes, output = run_tests(KINDS, "-m", "redis", *options)
+    assert outcomes == expected
+    assert "sudo apt-get install redis-server" in output
+
+
+def test_an_interrupted_run_continues_with_all_tests_that_have_not_passed(run_tests, tmp_path):
+    source = """
+        @pytest.fixture
+        def broken():
+            yield
+            raise OSError
+        def test_passed(): ...
+        def test_failed(): raise OSError
+        def test_teardown(broken): ...
+        def test_killed():
+            if not os.path.exists("killed"):
+                os.mkdir("killed")
+                os._exit(1)
+        def test_later(): ...
+    """
+    (tmp_path / "passed").touch()
+    run_tests(source, "--passed-file=passed")
+    outcomes, _ = run_tests(source, "--passed-file=passed")
+    assert outcomes == {"failed": "FAILED", "teardown": "ERROR", "killed": "PASSED", "later": "PASSED"}
+
+
+def test_a_costly_test_must_be_marked(run_tests):
+    source = """
+        def test_costly():
+            end = time.process_time() + 0.2
+            while time.process_time() < end: ...
+        @pytest.mark.slow
+        def test_marked(): test_costly()
+    """
+    outcomes, output = run_tests(source, "--cpu-limit=0.1")
+    assert outcomes == {"costly": "FAILED", "marked": "PASSED"}
+    assert "add @pytest.mark.slow" in output
