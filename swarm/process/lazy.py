@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import sys
+import threading
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from pkgutil import resolve_name
@@ -15,6 +16,18 @@ from types import ModuleType
 from typing import Any
 
 __all__: list[str] = []
+
+_import_lock = threading.Lock()
+
+
+def import_exclusively(name: str) -> Any:
+    """Import a module from a background thread, after any other import of this kind has finished.
+
+    Python fails with a deadlock error if two threads enter one package through different modules. libp2p and
+    ipfshttpclient both do that with multiaddr.
+    """
+    with _import_lock:
+        return importlib.import_module(name)
 
 
 def lazy_function(target: str) -> Callable[..., Any]:

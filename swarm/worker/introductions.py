@@ -7,7 +7,6 @@ the other hosts' addresses in a file. The peer only exchanges inputs.
 from __future__ import annotations
 
 import contextlib
-import importlib
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -17,6 +16,7 @@ import msgspec
 import trio
 
 from swarm.errors import SwarmError
+from swarm.process.lazy import import_exclusively
 from swarm.protocol.identity import Identity
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import ALL_INTERFACES, PeerHandle
@@ -62,7 +62,7 @@ async def _run_peer(
     while (introductions := _read(path)) is None:  # noqa: ASYNC110 -- another process writes it
         await trio.sleep(_CHECK_INTERVAL_S)
     sys.path.append(introductions.packages)
-    node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
+    node: Any = await trio.to_thread.run_sync(import_exclusively, "swarm.peer.node")
     key = bytes.fromhex(introductions.key)
     config = node.PeerConfig(
         seed=identity.peer_seed, topic=_TOPIC, rendezvous_tag=_TOPIC, listen=ALL_INTERFACES, dht=False, psk=key

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
-import importlib
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -26,6 +25,7 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.net.bind import is_loopback_only
 from swarm.net.interfaces import Scope, get_host_scope
+from swarm.process.lazy import import_exclusively
 from swarm.process.logs import quieten_libraries
 from swarm.protocol.identity import Identity
 from swarm.wire import Announcement, PeerSettings, Settings
@@ -251,7 +251,7 @@ async def peer_config(
         log.warning("closed_network", todo=todo, until_then="HTTPS")
         return None
     # The import takes half a second, so it runs in a thread while polling continues.
-    node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
+    node: Any = await trio.to_thread.run_sync(import_exclusively, "swarm.peer.node")
     addresses = settings.listen or listen_by_default(root_url)
     config: PeerConfig = node.PeerConfig(
         seed=identity.peer_seed,
@@ -291,7 +291,7 @@ async def find_root_urls(
     if not settings.p2p or not settings.dht or settings.roots_only or not known.exists():
         return ()
     log.info("root_looked_up", key_id=key_id)
-    search: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.root_search")
+    search: Any = await trio.to_thread.run_sync(import_exclusively, "swarm.peer.root_search")
     quieten_libraries()
     record = await search.search_root(
         key_id,

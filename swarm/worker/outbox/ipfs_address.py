@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 from swarm.api.client import ApiClient
 from swarm.model import Cid
+from swarm.process.lazy import import_exclusively
 from swarm.wire import Settings
 from swarm.worker.outbox.block_sender import PutBlocks
 
@@ -53,7 +54,8 @@ async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bo
 
 def open_uploader(api: ApiClient) -> PutBlocks:
     """Create an uploader for the current endpoint."""
-    from swarm.storage.ipfs import IpfsUploader  # slow to import
+    import_exclusively("swarm.storage.ipfs")  # it is slow, so the peer may still be importing libp2p
+    from swarm.storage.ipfs import IpfsUploader
 
     address, is_root = ipfs_address(api.settings, api.url)
     if not is_root:
