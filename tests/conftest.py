@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import gc
 import inspect
+import itertools
 import logging
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Generator, Iterator
@@ -54,6 +56,7 @@ known._LIBRARY_PATHS += tuple(
 )
 
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
+_directory_numbers = itertools.count()
 
 
 @pytest.fixture(autouse=True)
@@ -78,6 +81,27 @@ def _clean_logs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         root.removeHandler(handler)
     root.setLevel(level)
     structlog.reset_defaults()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _protect_state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Keep commands from recording their submissions and outputs in the user's home directory."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
+@pytest.fixture
+def tmp_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """A directory that is deleted unless the test fails.
+
+    pytest's own fixture would give the name to a later test, while a shared swarm or a cache still remembers it.
+    """
+    path = tmp_path_factory.mktemp(f"{request.node.originalname[:26]}{next(_directory_numbers):05}", numbered=False)
+    failures = request.session.testsfailed
+    yield path
+    if request.session.testsfailed == failures:
+        shutil.rmtree(path, ignore_errors=True)
 
 
 @pytest.fixture(scope="session", autouse=True)

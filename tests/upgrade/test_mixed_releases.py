@@ -61,7 +61,10 @@ def get_source(tmp_path_factory, needs_git):
     return get
 
 
-@pytest.fixture(scope="module", params=SWARMS)
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(name, marks=[pytest.mark.exhaustive] if name == "oldest caller" else []) for name in SWARMS],
+)
 def caller(request, get_source, tmp_path_factory, needs_sandbox):
     caller_version, root_version, worker_version = SWARMS[request.param]
     directory = tmp_path_factory.mktemp("mixed")
@@ -74,7 +77,9 @@ def caller(request, get_source, tmp_path_factory, needs_sandbox):
 
 
 @pytest.mark.parametrize("program", SCENARIOS, ids=lambda program: program.stem)
-def test_program_prints_and_writes_the_same_as_with_python(caller, program, tmp_path):
+def test_program_prints_and_writes_the_same_as_with_python(caller, program, tmp_path, request):
+    if (request.node.callspec.params["caller"], program.stem) == ("oldest caller", "shared_chunks"):
+        pytest.skip("0.4.0 divides the chunks itself, which no worker can correct")
     copy = Path(shutil.copy(program, tmp_path))
     (tmp_path / "mpmath.py").write_text(MPMATH)
     expected = caller.run_copy(copy, None)

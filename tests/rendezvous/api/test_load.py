@@ -157,7 +157,9 @@ async def test_root_keeps_the_session_alive_while_a_poll_waits(tmp_path: Path, m
     async with running_api(tmp_path) as api:
         alice = await api.worker("alice")
         async with open_session(api, alice, autoping=False) as session:
-            with contextlib.closing(sqlite3.connect(tmp_path / "root" / "ledger.sqlite", TEST_TIMEOUT_S)) as other:
+            with contextlib.closing(
+                sqlite3.connect(tmp_path / "root" / "ledger.sqlite", timeout=TEST_TIMEOUT_S)
+            ) as other:
                 other.execute("BEGIN IMMEDIATE")
                 await session.send_poll()
                 assert (await session.receive())["frame"] == "nudge"

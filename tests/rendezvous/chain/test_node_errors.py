@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -221,8 +221,11 @@ async def test_rate_limit_does_not_shrink_log_range(long_chain: FakeChain) -> No
     assert ranges == [1_000]
 
 
-async def test_decoding_events_does_not_block_event_loop(long_chain: FakeChain) -> None:
-    loop_ran = asyncio.Event()
-    asyncio.get_running_loop().call_soon(loop_ran.set)
+async def test_decoding_events_does_not_block_event_loop(
+    long_chain: FakeChain, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    threads = set()
+    monkeypatch.setattr("rendezvous.chain.escrow.decode_event", lambda _: threads.add(threading.current_thread()))
     await on_chain(FlakyRpc(long_chain)).events(1, 499)
-    assert loop_ran.is_set()
+    assert threads
+    assert threading.current_thread() not in threads

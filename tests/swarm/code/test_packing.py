@@ -49,6 +49,7 @@ def test_a_script_saved_on_windows_gives_the_same_bundle(project, index):
     assert (list_paths(bundle), list_pins(bundle)) == (["helper.py", "job.py"], {"tinymath": "2.0"})
 
 
+@pytest.mark.git
 def test_ignored_modules_are_reported_and_not_sent(project):
     files = {"job.py": "import local_settings, app", "app/__init__.py": "", "app/kept_local.py": ""}
     left_out = {
@@ -168,6 +169,7 @@ def test_a_negated_directory_does_not_expose_its_ignored_files(project, monkeypa
     assert list_paths(bundle) == ["conf/prod/a.json", "job.py"]
 
 
+@pytest.mark.git
 def test_private_modules_are_sent_only_if_they_are_imported(project):
     private = {"app/signing.py": f"KEY = {KEY!r}", "app/settings_local.py": "", "app/secrets.py": ""}
     files = {"job.py": "import app", "app/__init__.py": 'HEADER = "-----BEGIN PRIVATE KEY-----\\n"'}

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import sys
 from typing import Any
 
 import pytest
@@ -119,7 +121,9 @@ def test_a_subscript_does_not_extend_a_number() -> None:
         pytest.param("<msqrt>" * 2_000 + "49", r"\text{[formula]}", id="deep"),
     ],
 )
-def test_mathml_becomes_tex(mathml: str, tex: str) -> None:
+def test_mathml_becomes_tex(mathml: str, tex: str, request: pytest.FixtureRequest) -> None:
+    request.addfinalizer(functools.partial(sys.setrecursionlimit, sys.getrecursionlimit()))
+    sys.setrecursionlimit(1000)  # as in a parser's process, which imports no library that raises it
     assert read(f"<p><math>{mathml}</math></p>", "p text:") == tex
 
 

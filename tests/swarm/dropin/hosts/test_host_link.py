@@ -250,7 +250,9 @@ async def test_secret_variables_and_those_of_the_login_stay_here(monkeypatch):
     assert "CONDA_PREFIX='value of CONDA_PREFIX'" in exported
 
 
-@pytest.mark.parametrize(("owner", "is_served"), [(os.geteuid(), True), (65534, False)])
+@pytest.mark.parametrize(
+    ("owner", "is_served"), [(os.geteuid(), True), pytest.param(65534, False, marks=pytest.mark.superuser)]
+)
 async def test_an_agent_serves_only_its_users_connections(tmp_path, owner, is_served):
     program = """if True:
         import asyncio, pathlib
