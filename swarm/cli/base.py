@@ -101,9 +101,12 @@ class LazyGroup(SectionedGroup):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse a command line, and say where an option belongs if it comes before its command."""
         commands = [word for word in args if word in self.lazy]
+        names_script = any(word.endswith(".py") for word in args)
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as exc:
+            if not commands and (names_script or exc.option_name == "--on"):
+                commands = ["python"]
             command = self.get_command(ctx, commands[0]) if commands else None
             if command is None or not any(exc.option_name in parameter.opts for parameter in command.params):
                 raise

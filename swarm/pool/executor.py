@@ -54,7 +54,7 @@ _OTHER_METHODS: Final = frozenset(
     {"apply", "apply_async", "imap", "imap_unordered", "map_async", "starmap", "starmap_async"}
     | {"close", "join", "terminate"}
 )
-_OTHER_PARAMETERS: Final = frozenset({"processes", "maxtasksperchild", "context"})
+_OTHER_PARAMETERS: Final = frozenset({"processes", "maxtasksperchild", "context", "on"})
 _OTHER_POOL_HINT: Final = (
     "swarm.Pool is a concurrent.futures executor; to replace multiprocessing.Pool, use swarm.multiprocessing.Pool"
 )

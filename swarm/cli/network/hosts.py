@@ -49,7 +49,8 @@ try:
         (hub,) = HUBS.values()
         print(json.dumps(max((host.cores, host.mode) for host in hub.list_hosts())))
 except SwarmError as error:
-    sys.exit(str(error))
+    is_reported = any(host.error for hub in HUBS.values() for host in hub.list_hosts())
+    sys.exit(1 if is_reported else str(error))
 except KeyboardInterrupt:
     sys.exit(1)
 """

@@ -329,6 +329,8 @@ def _rejects_own_arguments(error: Exception) -> bool:
 def _add_traceback(error: BaseException) -> object:
     """Return an object that arrives as an exception, whose cause has the text of its traceback."""
     trace: Any = error.__traceback__
+    while trace is not None and trace.tb_next is not None and trace.tb_frame.f_globals is globals():
+        trace = trace.tb_next
     return _ExceptionWithTraceback(error, trace)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -30,7 +31,9 @@ def restore_imported(project: Project) -> Project:
     contents = dict(project.contents)
     for path, namespace in _list_loaded(project):
         file = project.files[path]
-        if file not in _imported or _imported[file][0] is not namespace["__spec__"]:
+        spec, earlier = _imported.get(file, (None, b""))
+        # IPython's autoreload may replace only the edited functions, and keep the spec.
+        if spec is not namespace["__spec__"] or (earlier != contents[path] and not _has_code(earlier, namespace)):
             _imported[file] = namespace["__spec__"], contents[path]
         contents[path] = _imported[file][1]
     return attrs.evolve(project, contents=contents)
@@ -40,11 +43,9 @@ def find_edited(project: Project) -> Path | None:
     """Return a module that would be sent with other functions than those that the program has imported."""
     for path, namespace in _list_loaded(project):
         file = project.files[path]
-        if not file.exists() or file.stat().st_ctime_ns > STARTED_NS:
-            loaded = (one.__code__ for one in _list_defined(namespace.values()))
-            expected = {code for code in loaded if code.co_filename == namespace["__file__"]}
-            if not _has_code(project.contents[path], str(file), expected):
-                return file
+        is_touched = not file.exists() or file.stat().st_ctime_ns > STARTED_NS
+        if is_touched and not _has_code(project.contents[path], namespace):
+            return file
     return None
 
 
@@ -62,12 +63,18 @@ def _list_defined(values: Iterable[object]) -> Iterator[FunctionType]:
         yield from list_functions(value)
 
 
-def _has_code(source: bytes, file: str, expected: set[CodeType]) -> bool:
+def _has_code(source: bytes, namespace: Mapping[str, object]) -> bool:
+    """Return whether some source defines the functions that a loaded module has."""
+    file = str(namespace["__file__"])
+    expected = {one.__code__ for one in _list_defined(namespace.values()) if one.__code__.co_filename == file}
     try:
-        code = compile(source, file, "exec", dont_inherit=True)
+        whole = ast.parse(source, file)
+        # autoreload compiles a function without its module's imports, and then math.sqrt(x) has other instructions.
+        definitions = ast.Module([one for one in whole.body if isinstance(one, ast.FunctionDef | ast.ClassDef)], [])
+        modules = [compile(tree, file, "exec", dont_inherit=True) for tree in (whole, definitions)]
     except (SyntaxError, ValueError):
         return False
-    return {*map(_describe, expected)} <= {*map(_describe, walk_code(code))}
+    return {*map(_describe, expected)} <= {_describe(code) for module in modules for code in walk_code(module)}
 
 
 def _describe(code: CodeType) -> tuple[object, ...]:

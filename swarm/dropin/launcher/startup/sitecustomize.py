@@ -71,9 +71,18 @@ def _run_hidden_module() -> None:
         spec.loader.exec_module(module)
 
 
+def _exit_interrupted() -> None:
+    import signal
+
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)
+
+
 if __name__ == "sitecustomize":
     try:
         _finish = _start()
+    except KeyboardInterrupt:  # Python would report a fatal error, because it is still starting
+        _exit_interrupted()
     except Exception:  # noqa: BLE001 -- Python would go on, and run the program on this machine
         sys.excepthook(*sys.exc_info())
         os._exit(1)
