@@ -34,6 +34,8 @@ TEMPORARY_NAME: Final = "swarm-tmp"
 #: The name of a missing program, if the worker could not determine it.
 UNKNOWN_PROGRAM: Final = "*"
 
+#: It tells the processes of a host which inherited variables they lack, as a list in JSON.
+DOUBTFUL_VARIABLE: Final = "SWARM_DOUBTFUL_VARIABLES"
 GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
 #: Each of these libraries otherwise starts a thread for every core of the machine, in every process.
 THREAD_VARIABLES: Final = (

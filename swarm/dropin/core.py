@@ -30,6 +30,7 @@ from swarm.dropin.pickles.library_watch import watch_imports
 from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub, warn_of_login_node
 from swarm.dropin.planning import Planner
 from swarm.dropin.pool import PoolSettings
+from swarm.dropin.pool_verdict import PoolVerdict
 from swarm.dropin.preparing import Piece, Preparer, UnsendableCall
 from swarm.dropin.reasons import ONE_PROCESS, NeedsThisMachine
 from swarm.dropin.recorder import Recorder, open_runs
@@ -109,6 +110,9 @@ class Core:
         self._pool: Final = PoolSettings(
             _omit_display_lock(processes), options, placement, layout, self._recorder, router
         )
+        self._verdict: PoolVerdict | None = None
+        if options.places and LAUNCH.installation is None:  # swarm python ends with a verdict of its own
+            self._verdict = PoolVerdict(open_hub(options).list_hosts, router)
         self._program = self._read_globals()
         self.own: Final = OwnLane(
             processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool
@@ -230,6 +234,7 @@ class Core:
         self.scheduler.close(cancel=cancel)
         if wait:
             self.scheduler.wait()
+            self._report_idle_hosts()
 
     def terminate(self) -> None:
         """Stop the unfinished calls. If there are none, the job ends as a success."""
@@ -238,6 +243,12 @@ class Core:
         self.scheduler.terminate()
         self.scheduler.wait()
         self.release()
+        self._report_idle_hosts()
+
+    def _report_idle_hosts(self) -> None:
+        if self._verdict is not None and sys.exception() is None:
+            self._verdict.report()
+        self._verdict = None
 
     def _read_globals(self) -> Globals:
         processes = self._pool.processes
@@ -275,7 +286,7 @@ class Core:
         elif self._pool.placement is Placement.BOTH and self._pool.processes.max_workers != 1:
             workers = self._helpers = HelperLane(self._pool, self._program)
         elif self._pool.placement is Placement.BOTH:
-            POOLS.add_obstacle("The pool", ONE_PROCESS)
+            self._pool.router.record("The pool", ONE_PROCESS, is_explained=False)
         scheduler = Scheduler(self.own, workers, is_sharing=self._helpers is not None)
         if self._sender is not None:
             self._sender.dispatcher.on_poll = scheduler.poll

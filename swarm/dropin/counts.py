@@ -50,6 +50,7 @@ class Pools:
         staying: The reason for each function that workers no longer get.
         by_worker: The number of this run's results from each worker that the program has got, by its address.
         obstacles: The first obstacle of each kind, with the subject that it has kept here.
+        explained: Those that a notice has described in full.
         needs_added_hosts: Other hosts have been excluded from a job.
         needs_hosts_in_place: The same.
     """
@@ -63,12 +64,15 @@ class Pools:
     staying: dict[str, str] = attrs.field(factory=dict)
     by_worker: collections.Counter[str | None] = attrs.field(factory=collections.Counter)
     obstacles: dict[str, tuple[str, Obstacle]] = attrs.field(factory=dict)
+    explained: set[Obstacle] = attrs.field(factory=set)
     needs_added_hosts: bool = False
     needs_hosts_in_place: bool = False
 
-    def add_obstacle(self, subject: str, obstacle: Obstacle) -> None:
-        if obstacle.kind is not None:
-            self.obstacles.setdefault(obstacle.kind, (subject, obstacle))
+    def add_obstacle(self, subject: str, obstacle: Obstacle, *, is_explained: bool = False) -> None:
+        if obstacle.kind is not None and obstacle.kind not in self.obstacles:
+            self.obstacles[obstacle.kind] = (subject, obstacle)
+            if is_explained:
+                self.explained.add(obstacle)
 
 
 POOLS: Final = Pools()

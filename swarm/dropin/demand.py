@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from swarm.dropin.hosts.client import HostReport, Hub, State
+from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, Hub, State
 from swarm.dropin.notices import NOTICES
 from swarm.formatting.counts import list_names, number_of
 
@@ -63,8 +63,14 @@ class Demand:
         rule = f"Hosts get only the calls beyond the pool's {self.processes} processes."
         if not all(host.cores for host in hosts):
             return f"{cause} {rule}"
-        calls = self.processes + sum(host.cores for host in hosts)
-        return f"{cause} {rule} To use every core, submit at least {calls:,} calls together."
+        cores = sum(host.cores for host in hosts)
+        text = f"{cause} {rule} To use every core, submit at least {self.processes + cores:,} calls together."
+        if cores <= self.processes or any(host.mode == NO_SANDBOX for host in hosts):
+            return text
+        return (
+            f"{text} If the program makes one call for each process, raise its own option for processes to "
+            f"{cores:,}, and use swarm python --no-local."
+        )
 
 
 DEMAND: Final = Demand()

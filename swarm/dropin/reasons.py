@@ -8,10 +8,12 @@ from __future__ import annotations
 import os
 from typing import Final, NamedTuple
 
-from swarm.content.environment import Kind
+from swarm.content.environment import TEMPORARY, Kind
+from swarm.content.locales import DEFAULT_LOCALE
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT
 from swarm.errors import SwarmError
-from swarm.pool.notices import choose_shared_path
+from swarm.functions.stray_paths import STRAY_HINT
+from swarm.pool.notices import choose_shared_path, may_share
 
 __all__: list[str] = []
 
@@ -33,6 +35,7 @@ class Obstacle(NamedTuple):
         loses_output: If the attempt is kept, the run is incomplete.
         options: The words for ``swarm python --on`` that remove it.
         needs_trust: ``swarm hosts add`` removes it.
+        may_disclose: Its options send a withheld file, and name all other paths that calls then need.
     """
 
     kind: str | None
@@ -45,6 +48,7 @@ class Obstacle(NamedTuple):
     loses_output: bool = False
     options: tuple[str, ...] = ()
     needs_trust: bool = False
+    may_disclose: bool = False
 
     def about(self, *details: object) -> Obstacle:
         """Return a copy whose placeholders are filled in."""
@@ -91,13 +95,15 @@ _USE_SHARED_DISK: Final = (
     "To let that host help, use a directory that both machines see, or a relative path that you share. "
     "For temporary files, set TMPDIR to one."
 )
-USE_RELATIVE_PATHS: Final = "Use relative paths, or ask the host's administrator to allow user namespaces."
+DISCLOSURE_CONDITION: Final = "If these paths hold no secret (check with --dry-run)"
 _MOVE_CLASS: Final = "Move the class into a module."
 
 # What the program uses. These are found before a call is sent.
 DISK_CACHE: Final = Obstacle(USED, "a joblib.Memory cache", "Use the cache in the program, outside the calls.")
 PIPE: Final = Obstacle(USED, "a pipe", _USE_RESULTS)
-MANAGER: Final = Obstacle(USED, "a manager", _USE_RESULTS)
+MANAGER: Final = Obstacle(
+    USED, "a manager", f"{_USE_RESULTS}\nIf a library has created the manager, workers cannot help."
+)
 QUEUE: Final = Obstacle(USED, "a queue", _USE_RESULTS)
 LOCK: Final = Obstacle(USED, "a lock", _USE_RESULTS)
 SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _USE_RESULTS)
@@ -227,12 +233,14 @@ LISTED_DIRECTORY: Final = Obstacle(
     needs_trust=True,
 )
 WITHHELD_FILE: Final = Obstacle(
-    Kind.PATH, "it looked for a file that is not sent with its directory:\n  {0}", "To send it, add --read {0}"
+    Kind.PATH,
+    "it looked for a file that is not sent with its directory:\n  {0}",
+    "If it holds no secret, name it by itself with --read or --files.",
 )
 PRIVATE_FILE: Final = Obstacle(
     Kind.REFUSED,
     "it needs a file that added hosts do not get:\n\t{0}: {1}",
-    "To send it with the working directory, add: --files . --read {0}",
+    "If it holds no secret, name it with --read or --files, beside the other paths that calls use.",
 )
 UNFETCHED_FILE: Final = Obstacle(Kind.UNFETCHED, "a file did not reach its host:\n\t{}")
 CHANGED_INPUT: Final = Obstacle(
@@ -243,8 +251,9 @@ CHANGED_INPUT: Final = Obstacle(
 RELOCATED_PATH: Final = Obstacle(
     Kind.RELOCATED,
     "it returned an absolute path in a {}, which differs on a host without a sandbox",
-    USE_RELATIVE_PATHS,
+    STRAY_HINT,
 )
+ABSOLUTE_PATH: Final = Obstacle(Kind.RELOCATED, "it needs a host with a sandbox:\n\t{}", STRAY_HINT)
 WRITTEN_BYTECODE: Final = Obstacle(
     Kind.BYTECODE, "it wrote bytecode, which stays on its worker:\n  {}", loses_output=True
 )
@@ -271,6 +280,12 @@ LIBRARY_CACHE: Final = Obstacle(
 )
 MISSING_MODULE: Final = Obstacle(
     Kind.MODULE, "a worker lacks one of its modules:\n\t{}", "Import it by name in the function."
+)
+MISSING_LOCALE: Final = Obstacle(
+    "locale",
+    "it uses the locale {}, which its host lacks",
+    "Ask the host's administrator to install it. If sorting and formats need not follow your locale, "
+    f"start the program with LC_ALL={DEFAULT_LOCALE}.",
 )
 MISSING_PACKAGE: Final = Obstacle("package", "it uses {}, which workers cannot install", is_final=True)
 PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks")
@@ -321,7 +336,8 @@ REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {
 DIFFERENT_RESULT: Final = Obstacle(
     "difference",
     "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
-    "Look for a program, a system file or a variable that differs. To send a variable, use --env NAME.",
+    "If calls list a directory, sort the names, because each disk has its own order. Otherwise, look for a program, "
+    "a system file or a variable that differs. To send a variable, use --env NAME.",
     spoils_others=True,
 )
 REPEATED_HEADER: Final = Obstacle(
@@ -361,7 +377,9 @@ def describe_difference(kind: Kind, name: str, *, is_in_place: bool = False) -> 
     options: tuple[str, ...] = ()
     if is_in_place and (loses_output or kind is Kind.PATH):
         remedy = _USE_SHARED_DISK
-    elif loses_output or kind is Kind.PATH:
+    elif name.startswith(TEMPORARY):  # no option can name that path
+        return Obstacle(kind, cause, remedy, loses_output=loses_output, needs_trust=True)
+    elif (loses_output or kind is Kind.PATH) and may_share(name):
         options = ("--files" if loses_output else "--read", os.path.expanduser(choose_shared_path(name)))
     elif kind is Kind.VARIABLE:
         options = ("--env", name)

@@ -19,6 +19,8 @@ __all__: list[str] = []
 
 #: Workers stop getting a function once they have failed it in the same way this often.
 MAX_STRIKES: Final = 3
+#: A private file usually concerns only some calls, so such failures must exceed the workers' results by this many.
+_MAX_EXCESS_REFUSALS: Final = 10
 
 
 class Router:
@@ -30,12 +32,14 @@ class Router:
 
     Attributes:
         stopped: The functions that workers no longer get.
+        obstacle: The pool's first obstacle, with the subject that it has kept here.
     """
 
     def __init__(self, placement: Placement, *, is_ordered: bool = False) -> None:
         self.placement: Final = placement
         self.is_ordered: Final = is_ordered
         self.stopped: Final[set[str]] = set()
+        self.obstacle: tuple[str, Obstacle] | None = None
         self._spoiled: Final[set[str]] = set()
         #: The warnings that wait for ``release_caveats``, or None once that has been called.
         self._caveats: dict[str, None] | None = {}
@@ -80,12 +84,18 @@ class Router:
         for message in messages:
             NOTICES.add(message)
 
+    def record(self, subject: str, obstacle: Obstacle, *, is_explained: bool = True) -> None:
+        """Remember an obstacle for the verdict. ``is_explained`` says that a notice describes it."""
+        POOLS.add_obstacle(subject, obstacle, is_explained=is_explained)
+        if self.obstacle is None and obstacle.kind is not None:
+            self.obstacle = (subject, obstacle)
+
     def keep_pool(self, subject: str, error: BaseException) -> None:
         """Say why no later call can be sent, or raise the error if such calls may not run here."""
         if isinstance(error, ConfigurationError) and not self.placement.falls_back:
             raise error
         obstacle = reasons.describe_error(error)
-        POOLS.add_obstacle(subject, obstacle)
+        self.record(subject, obstacle)
         POOLS.staying[subject] = obstacle.headline
         NOTICES.add(obstacle.explain(subject))
 
@@ -93,14 +103,14 @@ class Router:
         """Do the same for one call that has a secret. Other calls of its function may have none."""
         if not self.placement.falls_back:
             raise error from None
-        POOLS.add_obstacle(f"{function}()", reasons.describe_error(error))
+        self.record(f"{function}()", reasons.describe_error(error))
         NOTICES.add(reasons.describe_error(error).explain(f"A call of {function}()"), key=f"{function} has a secret")
 
     def keep_call(self, function: str, obstacle: Obstacle) -> None:
         """Say once why a call runs on this machine, and stop offering a function that keeps failing."""
         if obstacle.kind is None:
             return
-        POOLS.add_obstacle(f"{function}()", obstacle)
+        self.record(f"{function}()", obstacle, is_explained=function not in self.stopped)
         if obstacle.spoils_others:
             self._spoiled.add(function)
             POOLS.staying[f"{function}()"] = obstacle.headline
@@ -112,7 +122,7 @@ class Router:
                 return
             self._strikes[function, obstacle.kind] += 1
             strikes = self._strikes[function, obstacle.kind]
-            is_last = obstacle.is_final or self.is_ordered or strikes >= MAX_STRIKES
+            is_last = obstacle.is_final or self.is_ordered or strikes >= _count_allowed_strikes(function, obstacle)
             if is_last:
                 self.stopped.add(function)
                 POOLS.staying[f"{function}()"] = obstacle.headline
@@ -121,6 +131,12 @@ class Router:
             NOTICES.add(obstacle.explain(subject), key=f"{function} stays for {obstacle.kind}")
         elif is_last:
             NOTICES.add(f"All further calls of {function}() run on this machine.")
+
+
+def _count_allowed_strikes(function: str, obstacle: Obstacle) -> int:
+    if obstacle.kind == reasons.PRIVATE_FILE.kind:
+        return POOLS.applied[function] + _MAX_EXCESS_REFUSALS
+    return MAX_STRIKES
 
 
 def _describe_applied(count: int) -> str:

@@ -11,6 +11,7 @@ import collections
 import contextlib
 import glob
 import os
+import posix
 import re
 import sys
 import tempfile
@@ -21,7 +22,10 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
 
+import msgspec
+
 from swarm.content.environment import (
+    DOUBTFUL_VARIABLE,
     HOME,
     MAX_NAME_CHARS,
     MAX_OBSERVATIONS,
@@ -33,6 +37,7 @@ from swarm.content.environment import (
     Kind,
     stamp_variable,
 )
+from swarm.content.locales import mark_missing_locales
 from swarm.functions.file_events import Operation
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace
@@ -122,6 +127,8 @@ class Reporter(CallWatcher, abc.ABC):
         #: The withheld variables that this process has looked for.
         self._missed: Final[set[str]] = set()
         self._copiers: Final[set[str]] = set()
+        #: The inherited variables that the caller has kept. Even a library's lookup of one is reported.
+        self._doubtful: Final = msgspec.json.decode(os.environ.pop(DOUBTFUL_VARIABLE, "[]"), type=frozenset[str])
         self._view: Final = view
         self._in_place: Final = in_place
         files = view or in_place
@@ -175,6 +182,7 @@ class Reporter(CallWatcher, abc.ABC):
         import multiprocessing.util
         import pwd
 
+        mark_missing_locales()
         watch_method(multiprocessing.util.Finalize, "__init__", self._note_finalizer)
         if self._view is not None:
             watch_failures(ExtensionFileLoader, "create_module", lambda _, spec: self._add(Kind.EXTENSION, spec.name))
@@ -325,9 +333,15 @@ class Reporter(CallWatcher, abc.ABC):
             self._missed.add(name)
             self._doubt(Kind.WITHHELD, name)
         frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
-        if frame is not None and self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration:
+        if frame is None:
+            return
+        if self._lacks_doubtful(name) or (self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration):
             self._add(Kind.VARIABLE, name)
             self._doubt(Kind.VARIABLE, name)
+
+    def _lacks_doubtful(self, name: str) -> bool:
+        """Return False if ``--env`` or a scheduler has supplied the variable after all."""
+        return name in self._doubtful and os.fsencode(name) not in posix.environ  # os.environ is watched
 
     def _note_all_variables(self, _variables: object) -> None:
         """Note the names and prefixes that some code may select from all variables. A copy cannot be observed."""
@@ -341,7 +355,8 @@ class Reporter(CallWatcher, abc.ABC):
             self._note_copier(get_package(frame))
 
     def _note_copier(self, package: str) -> None:
-        if WITHHELD_VARIABLES and (self._is_in_call() or any(WITHHELD_VARIABLES.values())):
+        lacks_withheld = WITHHELD_VARIABLES and (self._is_in_call() or any(WITHHELD_VARIABLES.values()))
+        if lacks_withheld or any(map(self._lacks_doubtful, self._doubtful)):
             self._copiers.add(package)
 
     def _is_in_call(self) -> bool:

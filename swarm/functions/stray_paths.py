@@ -15,7 +15,12 @@ from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS
 __all__: list[str] = []
 
 _EVENTS: Final = FILE_EVENTS | COMMAND_EVENTS
-_HINT: Final = "To let this host help, use paths that are relative to the working directory."
+STRAY_HINT: Final = (
+    "If the program cannot use relative paths, the host's administrator must allow user namespaces; "
+    "see docs/reference/hosts.md."
+)
+#: The attribute by which a caller recognises the refusal.
+STRAY_ATTRIBUTE: Final = "is_stray_path"
 
 
 class StrayPaths:
@@ -44,7 +49,8 @@ class StrayPaths:
                 self.refuse(path)
 
     def refuse(self, path: str) -> None:
-        error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=_HINT)
+        error = ConfigurationError(f"without a sandbox, a call cannot use the absolute path {path}", hint=STRAY_HINT)
+        vars(error)[STRAY_ATTRIBUTE] = True
         self.error = self.error or error
         raise error
 

@@ -12,11 +12,10 @@ from typing import TYPE_CHECKING, Final
 from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, Kind
 from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
-from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line, escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG
 from swarm.privacy.files import find_secret_files
-from swarm.privacy.names import is_environment
+from swarm.privacy.names import is_environment, is_secret_path
 
 if TYPE_CHECKING:
     from swarm.code.dependencies import Dependencies
@@ -58,6 +57,7 @@ _TEXTS: Final = {
     Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
     Kind.WRITTEN: ("wrote files that stay on its worker", "To get a file, return swarm.File(path)."),
 }
+PRIVATE_REMEDY: Final = "That stays private. Read it in the program, and pass on only what calls need."
 #: The number of differences of one kind that a pool names.
 _MAX_NAMES: Final = 20
 
@@ -137,7 +137,7 @@ class Notices:
             if key not in named and len(named) <= _MAX_NAMES:
                 named.add(key)
                 new[kind].append(name if len(named) <= _MAX_NAMES else "and more, which are not listed")
-        private = [name for name in new[Kind.PATH] if is_credential_name(os.path.basename(name))]
+        private = [name for name in new[Kind.PATH] if is_secret_path(name)]
         if private:
             heading = f"{function}() looked for private files, which stay on this machine:"
             self.add(f"{format_list(heading, private)}\nIf it needs one of their values, pass that as an argument.")
@@ -156,10 +156,12 @@ class Notices:
         self.add(f"{format_list(f'{function}() {_describe_action(kind)}', names)}\n{self._find_remedy(kind, names[0])}")
 
     def _find_remedy(self, kind: Kind, name: str) -> str:
+        if kind is Kind.PATH and is_secret_path(name):
+            return PRIVATE_REMEDY
         remedy = self._remedies.get(kind, _TEXTS[kind][1])
         if "{path}" not in remedy:
             return remedy
-        if any(is_environment(str(parent)) for parent in Path(name).absolute().parents if parent != Path.cwd()):
+        if _is_in_environment(name):
             return "That path is in an environment, but belongs to none of its packages.\nUse one outside of it."
         remedy = remedy.format(path=shell.quote(choose_shared_path(name)))
         if _is_temporary(name):
@@ -173,6 +175,15 @@ def _describe_action(kind: Kind) -> str:
 
 def _is_temporary(name: str) -> bool:
     return name.startswith((TEMPORARY, f"{tempfile.gettempdir()}/"))
+
+
+def _is_in_environment(name: str) -> bool:
+    return any(is_environment(str(parent)) for parent in Path(name).absolute().parents if parent != Path.cwd())
+
+
+def may_share(name: str) -> bool:
+    """Return whether a command may be advised that shares the result of ``choose_shared_path``."""
+    return not (is_secret_path(name) or _is_in_environment(name))
 
 
 def choose_shared_path(name: str) -> str:

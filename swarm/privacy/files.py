@@ -4,27 +4,29 @@ from __future__ import annotations
 
 import codecs
 import os
-from collections.abc import Iterator, Mapping
+import stat
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
-from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_name
 from swarm.privacy import names, search
-from swarm.privacy.known import list_secrets, read_text
+from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets, read_text
+from swarm.process.platform import read_start_time_ns
 
 __all__: list[str] = []
 
-#: The logins of Hugging Face, AWS and rclone. Version 0.4.0 sent them, so outside a cache they only get a warning.
-_LOGIN_NAME: Final = compile_lazily(r"(?i)(stored_)?tokens?|.*_(accesskeys|credentials)\.csv|rclone\.conf")
 #: Every ``CACHEDIR.TAG`` starts with this.
 _CACHE_TAG: Final = b"Signature: 8a477f597d28d172789f06886806bc55"
+_READABLE_BY_OTHERS: Final = stat.S_IRGRP | stat.S_IROTH
 _MAX_LISTED: Final = 50
 _READ_BYTES: Final = 1024 * 1024
 #: More than a key needs to be recognised.
 _OVERLAP_BYTES: Final = 512
+#: A longer line of a notebook is an image or another output.
+_MAX_SOURCE_LINE_BYTES: Final = 1000
 
 
 class Decision(NamedTuple):
@@ -54,11 +56,34 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
             return Decision(is_named, names.KEY)
         if search.OWN_KEY.search(window):
             return Decision(is_named, names.OWN_KEY)
-    if is_credential_name(path.name) or _LOGIN_NAME.fullmatch(path.name):
-        return Decision(True, names.CREDENTIALS)
-    if finding := next(search.search_data((text or b"").removeprefix(_CACHE_TAG), known), None):
+    if is_credential_name(path.name) or names.is_password_store(str(path)):
+        return Decision(True, names.CREDENTIALS)  # earlier releases sent it from a directory that the user has named
+    if finding := next(_search_file(path, text, known), None):
         return Decision(True, f"it has {finding}")
     return Decision(True, names.check_private(path.name) if is_named else None)
+
+
+def check_mode(path: Path, own_paths: Iterable[str], umask: int) -> str | None:
+    """Return a reason if someone has closed a text file in the home directory to other users, as is usual for a login.
+
+    The mode says nothing if all new files get it. Nor does it among the program's files, which ``tempfile`` may create.
+    """
+    status = path.stat()
+    if status.st_mode & _READABLE_BY_OTHERS or umask & _READABLE_BY_OTHERS == _READABLE_BY_OTHERS:
+        return None
+    home = Path.home().resolve()
+    is_own = any(path.is_relative_to(own) and not home.is_relative_to(own) for own in own_paths)
+    if is_own or not path.is_relative_to(home) or status.st_ctime_ns >= read_start_time_ns():
+        return None
+    return names.OWNER_ONLY if read_text(path) else None
+
+
+def _search_file(path: Path, text: bytes | None, known: Mapping[bytes, str]) -> Iterator[str]:
+    yield from search.search_data((text or b"").removeprefix(_CACHE_TAG), known)
+    if path.suffix == ".ipynb":  # its images can push its code beyond the limits of the search
+        with path.open("rb") as file:
+            source = b"".join(line for line in file if len(line) <= _MAX_SOURCE_LINE_BYTES)
+        yield from search.search_data(source[:MAX_TEXT_BYTES], known)
 
 
 def is_cache_token(path: Path) -> bool:

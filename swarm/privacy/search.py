@@ -39,12 +39,14 @@ _FURTHER_FORMATS: Final = (
 _BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
 _TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
 _URL_CREDENTIALS: Final = compile_lazily(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
-#: The end of a name, and its value: in quotes, up to the end of a line or a parameter, or as a pickle's next string.
+#: The end of a name, and its value: in quotes, up to the end of a line or a parameter, in an element of XML, or as a
+#: pickle's next string. A ``<token>`` is usually a word of a corpus.
 _ASSIGNMENT: Final = compile_lazily(
     rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w?&-]key)
         |auth(?:orization)?|cookies?|credentials?|jwt|sess(?:ion)?(?:_?id)?|sid|sig(?:nature)?)
     (?:(?:\\?["'])?[ ]*(?::[ ]*str[ ]*)?[:=][ ]*
         (?:b?\\?["'](?P<quoted>[^"'\r\n\\]{6,200})\\?["']|(?P<bare>[\w+/.@!$#%*-]{6,200}=*)(?=[;&\r\n\x94"']|\Z))
+    |(?<!token)>(?P<element>[^<\s]{6,200})</
     |\x94\x8c(?P<length>[\x06-\xc8]))""",
     re.VERBOSE,
 )
@@ -109,7 +111,7 @@ def _search_assignments(data: bytes) -> Iterator[str]:
         if match["length"]:
             value = data[match.end() : match.end() + ord(data[match.start("length") : match.end()])]
         else:
-            value = data[slice(*match.span("quoted" if match["quoted"] else "bare"))]
+            value = data[slice(*match.span(match.lastgroup or 0))]
         if match["bare"] and _IDENTIFIER.fullmatch(value):
             continue
         name = _read_name(data, match)

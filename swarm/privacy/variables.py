@@ -23,7 +23,9 @@ from swarm.content.environment import (
     Observation,
     stamp_variable,
 )
+from swarm.content.locales import DEFAULT_LOCALE, DEFAULT_LOCALE_NAMES, LOCALE_VARIABLES
 from swarm.formatting.secrets import is_secret_variable
+from swarm.privacy.harmless import FUNCTION_PREFIX, is_harmless
 from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting, list_settings
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.values import has_suspect_name, may_be_secret
@@ -46,9 +48,9 @@ _SANDBOX_NAMES: Final = MACHINE_VARIABLES.difference(THREAD_VARIABLES) | {"PYTHO
 _DISPLAY_VARIABLES: Final = frozenset({"CLICOLOR", "CLICOLOR_FORCE", "FORCE_COLOR", "GIT_PAGER", "PAGER", "TERM"})
 #: Python, Jupyter and libraries set these too, so a change need not be the program's.
 _RUNTIME_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLBACKEND", "QT_", "PYDEVD_")
-#: An added host's sandbox has its own locales, shell, Python environment, directories and route to the network.
+#: An added host's sandbox has its own locale files, shell, Python environment, directories and route to the network.
 _SYSTEM_PREFIXES: Final = ("LC_", "CONDA_", "VIRTUAL_ENV", "XDG_")
-_SYSTEM_NAMES: Final = frozenset({"BASH_ENV", "LANG", "LANGUAGE", "SHELL"})
+_SYSTEM_NAMES: Final = frozenset({"BASH_ENV", "LOCPATH", "SHELL"})
 #: These differ between two terminals, so a run could not be resumed in another if its calls had them.
 _TERMINAL_PREFIXES: Final = (
     *("ALACRITTY_", "GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_"),
@@ -68,29 +70,57 @@ def is_login_variable(name: str) -> bool:
 
 def list_inheritable(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables and exported shell functions that a host gets if it runs calls in place."""
+    return _select_harmless(_list_unmarked(environment))
+
+
+def list_portable(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the inherited variables that an added host gets if it does not run calls in place."""
+    return _select_harmless(_list_unmarked_portable(environment))
+
+
+def list_doubtful(environment: Mapping[str, str]) -> list[str]:
+    """Return the inherited variables that stay here only because they are not plainly harmless.
+
+    They may be settings, so every lookup of one matters. A library's search for an optional token does not.
+    """
+    variables = _list_unmarked(environment)
+    return sorted(name for name in variables.keys() - _select_harmless(variables) if not _describes_terminal(name))
+
+
+def _select_harmless(variables: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in variables.items() if name in LOCALE_VARIABLES or is_harmless(name, value)}
+
+
+def _list_unmarked(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that neither belong to a login nor have a secret's name or format."""
     variables = {}
     for name, value in environment.items():
-        is_function = name.startswith("BASH_FUNC_")  # a name such as sort_by_key does not make it a secret
+        is_function = name.startswith(FUNCTION_PREFIX)  # a name such as sort_by_key does not make it a secret
         if not is_login_variable(name) and not is_secret_variable("" if is_function else name, value):
             variables[name] = value
     return variables
 
 
-def list_portable(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the inherited variables that an added host gets if it does not run calls in place."""
+def _list_unmarked_portable(environment: Mapping[str, str]) -> dict[str, str]:
     secrets = SecretCheck(())
     settings = list_settings()
     variables = {}
-    for name, value in list_inheritable(environment).items():
+    for name, value in _list_unmarked(environment).items():
         if _describes_machine(name) or not secrets.is_public(value):
             continue
         if may_be_secret(name, value) and (has_suspect_name(name) or _comes_from(settings, name, value)):
             continue
-        variables[name] = value
+        variables[name] = DEFAULT_LOCALE if _is_default_locale(name, value) else value
     return variables
 
 
+def _is_default_locale(name: str, value: str) -> bool:
+    return name in LOCALE_VARIABLES and value in DEFAULT_LOCALE_NAMES
+
+
 def _describes_machine(name: str) -> bool:
+    if name in LOCALE_VARIABLES:
+        return False
     if name in _SYSTEM_NAMES or name.startswith(_SYSTEM_PREFIXES) or name.lower().endswith("_proxy"):
         return True
     return _describes_terminal(name) or _is_reserved(name)
@@ -108,14 +138,20 @@ def list_changed() -> list[str]:
 
 @functools.cache
 def digest_portable() -> dict[bytes, bytes]:
-    """Return the result of ``list_portable`` for a journal, which stores no values."""
-    return _digest_each(list_portable(_read_inherited()))
+    """Return the digests of the variables on which added hosts' results may depend. A journal stores no values.
+
+    Like the journals of 0.6.0, this has the doubtful variables, and lacks the locale if that is the default one.
+    """
+    variables = _list_unmarked_portable(_read_inherited())
+    if all(variables[name] == DEFAULT_LOCALE for name in LOCALE_VARIABLES.intersection(variables)):
+        variables = {name: value for name, value in variables.items() if name not in LOCALE_VARIABLES}
+    return _digest_each(variables)
 
 
 @functools.cache
 def digest_for_commands() -> dict[bytes, bytes]:
     """Return the same for local commands. This reads no files, because closing one would release its locks."""
-    variables = list_inheritable(_read_inherited())
+    variables = _list_unmarked(_read_inherited())
     names = (name for name in variables if not (_describes_terminal(name) or has_suspect_name(name)))
     return _digest_each({name: variables[name] for name in names})
 
@@ -194,7 +230,7 @@ def _is_set_by_runtime(name: str, value: str) -> bool:
     if name == "MPLBACKEND":
         return value.startswith("module://")
     if name == "LC_CTYPE":
-        return value in ("C.UTF-8", "C.utf8", "UTF-8")  # see PEP 538
+        return value in DEFAULT_LOCALE_NAMES
     return name in _DISPLAY_VARIABLES or name == "PWD" or name.startswith(("KMP_", "PYDEVD_"))
 
 
@@ -224,6 +260,7 @@ class Variables:
         eligible: The variables that may be sent.
         secret: The names of the others, which are never sent.
         private: The eligible ones that came from a private file. They are sent only once the code names them.
+        doubtful: The inherited ones that the user's own hosts lack. See ``list_doubtful``.
     """
 
     def __init__(
@@ -247,8 +284,9 @@ class Variables:
             for name, value in self.eligible.items()
             if name not in named and may_be_secret(name, value) and _comes_from(settings, name, value)
         }
+        self.doubtful: Final[set[str]] = set()
         self._words: Final[set[str]] = set()
-        #: The private ones whose names occur in the data that is sent.
+        #: The private and doubtful ones whose names occur in the data that is sent.
         self._mentioned: Final[set[str]] = set()
 
     @property
@@ -268,7 +306,7 @@ class Variables:
 
     def note_data(self, data: bytes) -> None:
         """Note the variables that a pickle names, as a shell's command may. That does not make them go."""
-        for name in self.private:
+        for name in self.private | self.doubtful:
             if os.fsencode(name) in data:
                 self._mentioned.add(name)
 
@@ -279,7 +317,7 @@ class Variables:
             observations: Those of a task's report.
             failure: The message with which the task has failed, if it has.
         """
-        names = sorted(self.secret | self.private)
+        names = sorted(self.secret | self.private | self.doubtful)
         for kind, observed in observations:
             if kind in (Kind.WITHHELD, Kind.VARIABLE, Kind.ALL_VARIABLES):
                 for name in names:
@@ -288,6 +326,8 @@ class Variables:
         return min((name for name in self.secret if name.upper() in list_words(failure)), default=None)
 
     def _is_missed(self, name: str, kind: str, observed: str) -> bool:
+        if name in self.doubtful:  # a lookup by name is an ordinary gap
+            return kind == Kind.ALL_VARIABLES and self._may_select(name, copier=observed)
         if kind == Kind.ALL_VARIABLES:
             return name in self.withheld and self._may_select(name, copier=observed)
         if kind == Kind.VARIABLE and name in self.secret:  # a module may only have read it on import

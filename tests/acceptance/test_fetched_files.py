@@ -345,7 +345,7 @@ def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a
     assert done.stdout == "True None\n", done.stderr
     assert ".env: it may have credentials" in notices
     assert "/.style: it is hidden" in notices
-    assert f"--files . --read {caller.variables['HOME']}/.style" in notices
+    assert f"--files . --files {caller.variables['HOME']}/.style" in notices
 
 
 TEMPORARY = """

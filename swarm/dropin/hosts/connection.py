@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
+from swarm.content.environment import DOUBTFUL_VARIABLE
 from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.dropin.hosts.client import HostReport, State
 from swarm.dropin.hosts.commands import Command, classify_failure
@@ -28,7 +29,7 @@ from swarm.dropin.hosts.trust import AddedHost
 from swarm.dropin.hosts.uplink import Upload
 from swarm.formatting.counts import number_of
 from swarm.pool.disclosures import Disclosures
-from swarm.privacy.variables import list_inheritable, list_portable
+from swarm.privacy.variables import list_doubtful, list_inheritable, list_portable
 
 if TYPE_CHECKING:
     from swarm.dropin.hosts.setup import Plan
@@ -141,7 +142,7 @@ class Connection:
         self._services: Final = services
         self._host = ""
         self._last_message = ""
-        self.report = HostReport(place.text, is_added=added is not None)
+        self.report = HostReport(place.text, is_added=added is not None, mode=added.mode if added else "")
         self._deadline: asyncio.Timeout | None = None
 
     @property
@@ -250,7 +251,7 @@ class Connection:
             plan = await (setup.prepare_in_place() if self.is_in_place else setup.prepare_sandbox())
         finally:
             keeping_alive.cancel()
-        self.report = self.report._replace(state=State.CONNECTING)
+        self.report = self.report._replace(state=State.CONNECTING, mode=plan.mode)
         await shell.hand_over(plan.command)
         return plan
 
@@ -292,6 +293,8 @@ class Connection:
             variables = list_inheritable(os.environ)  # sh cannot export bash's functions
         elif self.added is not None:
             variables = list_portable(self._services.inherited)
+        if plan.python is not None or self.added is not None:
+            variables[DOUBTFUL_VARIABLE] = json.dumps(list(filter(str.isprintable, list_doubtful(os.environ))))
         if self.added is not None:
             variables[KEY_VARIABLE] = self.added.derive_key(self._services.root.result_key)
         elif plan.may_pickle:
@@ -309,7 +312,6 @@ class Connection:
         self.report = self.report._replace(
             state=State.JOINED,
             cores=processes,
-            mode=plan.mode,
             workers=(*self.report.workers, self._services.root.get_address(label)),
             is_in_place=plan.python is not None,
         )

@@ -28,7 +28,7 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid
-from swarm.privacy.files import decide_file
+from swarm.privacy.files import check_mode, decide_file
 
 __all__: list[str] = []
 
@@ -55,10 +55,12 @@ class FileServer:
 
     Args:
         say: Tells the user something.
+        umask: The program's.
     """
 
-    def __init__(self, say: Callable[[str], object]) -> None:
+    def __init__(self, say: Callable[[str], object], *, umask: int = 0o022) -> None:
         self._say: Final = say
+        self._umask: Final = umask
         #: The directories outside the offered paths from which something has been sent.
         self._further: Final[set[str]] = set()
         #: The large files that have been read, by their paths and by their CIDs.
@@ -178,7 +180,7 @@ class FileServer:
             version = read_version(path)
             if not version.is_file:
                 break
-            if refusal := decide_file(Path(path), self._secrets).reason:
+            if refusal := self._check_secrets(Path(path)):
                 return replace(version, refusal=refusal)
             blocks: dict[Cid, int | bytes] = {}
             offset = 0
@@ -193,6 +195,10 @@ class FileServer:
             self._sources[cid] = _Source(path, version, blocks)
             return node
         raise OSError("it changed while it was being read")
+
+    def _check_secrets(self, path: Path) -> str | None:
+        own_paths = (*self._offer.paths, *self._offer.caches)
+        return decide_file(path, self._secrets).reason or check_mode(path, own_paths, self._umask)
 
     def _note_sent(self, path: str) -> None:
         if find_root(path, (*self._offer.paths, *self._further)) or len(self._further) > _MAX_ANNOUNCED:

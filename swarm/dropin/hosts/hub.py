@@ -171,7 +171,9 @@ class Hub:
 
         if self.files is None:
             loop = asyncio.get_running_loop()
-            self.files = FileServer(lambda text: loop.call_soon_threadsafe(self._disclose, text))
+            self.files = FileServer(
+                lambda text: loop.call_soon_threadsafe(self._disclose, text), umask=self._services.supplies.umask
+            )
         return self.files
 
     def _disclose(self, message: str) -> None:

@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import msgspec
@@ -24,6 +24,7 @@ from swarm.dropin.guest.runner import change_variables_in_place
 from swarm.dropin.hosts.trust import read_added_hosts
 from swarm.dropin.job.swarms import OtherMachines
 from swarm.dropin.notices import NOTICES
+from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import open_hub
 from swarm.dropin.pool import PoolSettings
@@ -36,7 +37,7 @@ from swarm.jobs.runner import Run
 from swarm.pool.bundles import Bundle
 from swarm.pool.processes import BROKER
 from swarm.privacy.known import INITIAL_VARIABLES, list_secrets
-from swarm.privacy.variables import digest_portable
+from swarm.privacy.variables import digest_portable, list_doubtful
 from swarm.process.retention import get_root_allowance
 from swarm.wire.workers import KindSupport
 
@@ -71,6 +72,8 @@ class OwnHosts(OtherMachines):
         # The hub needs the calls' records even without a journal.
         self.witness = witness or (os.fsencode(os.devnull), time.time_ns(), False)
         self._hub: Final = open_hub(pool.options)
+        #: A scheduler that starts here passes on all variables by itself.
+        self._passes_variables: Final = all(place.is_queued_here for place in pool.options.places)
         self._id: Final = os.urandom(8).hex()
         self._exported = self._hub.variables
 
@@ -123,6 +126,11 @@ class OwnHosts(OtherMachines):
             bundle.renew()
             self._labels = tuple(dict.fromkeys((*self._labels, label)))
         return True
+
+    def read_settings(self, program: Globals) -> dict[str, Any]:
+        settings = super().read_settings(program)
+        self.variables.doubtful.update(list_doubtful(program.environment) - self.variables.values.keys())
+        return settings
 
     def pickle_variables(self) -> bytes:
         """Return the step that completes the environment of calls on hosts that have inherited the program's."""
@@ -182,6 +190,9 @@ class OwnHosts(OtherMachines):
             )
         if self.layout.offered and not self.is_in_place:
             NOTICES.disclose("Added hosts get the files that calls open, apart from keys and hidden files.")
+        inherits = not self._passes_variables if self.is_in_place else self._hub.check().has_added
+        if inherits:  # nothing observes the lookups of compiled code
+            self._announce_withheld(self.variables.doubtful)
         if not self.is_in_place:
             super().announce(layer, state)
 

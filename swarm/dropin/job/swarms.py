@@ -208,7 +208,7 @@ class OtherMachines(SharedSwarm):
 
     def release_variables(self, state: State) -> Layer | None:
         """Return a step that sets the variables which the code has begun to name. It must follow ``find_route``."""
-        if not self.variables.private or self._code is None:
+        if not (self.variables.private or self.variables.doubtful) or self._code is None:
             return None
         if self._words is None:
             self._words = self._code[0].list_words()
@@ -218,9 +218,7 @@ class OtherMachines(SharedSwarm):
     def announce(self, layer: Layer, _state: State) -> None:
         """Say what a layer has, before it is sent."""
         NOTICES.disclose_names("Sending these environment variables", sorted(self.variables.sent))
-        if withheld := sorted(self.variables.withheld):
-            NOTICES.disclose_names("These environment variables may be secret, and stay here", withheld)
-            NOTICES.disclose(VARIABLE_HINT)
+        self._announce_withheld(self.variables.withheld)
         NOTICES.add_names("These environment variables are not set", sorted({*self._named_variables} - {*os.environ}))
         NOTICES.disclose_names("Sending these globals", layer.sent)
         NOTICES.add_names(
@@ -229,6 +227,11 @@ class OtherMachines(SharedSwarm):
         )
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
             self._router.add_caveat(f"open() uses {encoding} in this program, but UTF-8 on workers.", _ENCODING_HINT)
+
+    def _announce_withheld(self, names: set[str]) -> None:
+        if names:
+            NOTICES.disclose_names("These environment variables may be secret, and stay here", sorted(names))
+            NOTICES.disclose(VARIABLE_HINT)
 
     def wait_for_processes(self, run: Run) -> int:
         """Return the number of calls that can run at once.

@@ -18,7 +18,6 @@ import attrs
 
 from swarm.dropin import reasons
 from swarm.dropin.calls import Call, Receiver
-from swarm.dropin.counts import POOLS
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.loading import load
 from swarm.dropin.notices import NOTICES
@@ -359,7 +358,7 @@ class HelperLane(Lane):
         if not self._connected.done():
             self._connected.set_exception(error)
         if not (self._closed.is_set() or isinstance(error, _Explained) or not threading.main_thread().is_alive()):
-            POOLS.add_obstacle("The program", reasons.describe_error(error))
+            self._pool.router.record("The program", reasons.describe_error(error))
             NOTICES.add(reasons.describe_error(error).explain("The program"), key="no workers")
         while not self._closed.is_set():  # the scheduler may be about to offer another one
             for group, offer in list(self._offers.items()):

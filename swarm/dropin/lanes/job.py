@@ -18,7 +18,7 @@ from swarm.content.calls import ISOLATED_LABEL
 from swarm.content.environment import OWN_PYTHON
 from swarm.dropin import reasons
 from swarm.dropin.calls import Call, SharedChunk
-from swarm.dropin.counts import POOLS, WORK, count_progress
+from swarm.dropin.counts import WORK, count_progress
 from swarm.dropin.job.overdue import OverdueGroups, list_separators
 from swarm.dropin.job.shipment import Shipment, draft_group, summarize_calls
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
@@ -448,7 +448,7 @@ class JobLane(Lane):
                 reasons.CHANGED_ARGUMENT.remedy,
             )
             return True
-        POOLS.add_obstacle(f"{group.name}()", reasons.CHANGED_ARGUMENT)
+        self._router.record(f"{group.name}()", reasons.CHANGED_ARGUMENT, is_explained=False)
         NOTICES.add(reasons.CHANGED_ARGUMENT.explain(f"A call of {group.name}()"))
         if not self._swarm.are_isolated:
             warn_of_divided_chunk(group.name)

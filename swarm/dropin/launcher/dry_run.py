@@ -27,12 +27,20 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
+from swarm.formatting.terminal import escape_line, wrap_notice
 from swarm.functions.conda_packages import list_prefixes
 from swarm.functions.imports import Module, list_imported_names, resolve_import
 from swarm.privacy.files import Decision, describe_decisions
 from swarm.privacy.known import is_dotenv, list_secrets, list_settings
 from swarm.privacy.pickles import SecretCheck
-from swarm.privacy.variables import Variables, list_variables, list_words
+from swarm.privacy.variables import (
+    Variables,
+    list_doubtful,
+    list_inheritable,
+    list_portable,
+    list_variables,
+    list_words,
+)
 
 __all__: list[str] = []
 
@@ -70,6 +78,8 @@ def _describe(options: Options) -> Iterator[str]:
         )
     if layout.shared:
         yield from _describe_files(layout, project)
+    if options.places:
+        yield from _describe_inherited(options.variables)
     yield from _describe_variables(layout, options.variables, main, project)
     yield "Nothing was sent, and the program did not run."
 
@@ -129,6 +139,22 @@ def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
     code = set(project.files.values())
     others = {Path(path): decision for path, decision in decisions.items() if Path(path) not in code}
     yield from describe_decisions(others, len(others))
+
+
+def _describe_inherited(named: Sequence[str]) -> Iterator[str]:
+    """Name the variables that hosts get. Whether one runs calls in place is known only once it has connected."""
+    portable = list_portable(os.environ).keys()
+    for heading, names in (
+        ("Environment variables that all hosts get:", os.environ.keys() & named),
+        ("Environment variables that added hosts get:", portable - named),
+        ("Hosts that run calls in place get those, and:", list_inheritable(os.environ).keys() - portable - {*named}),
+        (
+            "Secrets stay here, and so do these, which may be secret:",
+            {*list_doubtful(os.environ)} - {*named},
+        ),
+    ):
+        if names:
+            yield wrap_notice(f"{heading}\n\t{escape_line(', '.join(sorted(names)))}")
 
 
 def _describe_variables(layout: Layout, named: Sequence[str], main: Module, project: Project) -> Iterator[str]:

@@ -27,12 +27,12 @@ from swarm.dropin.hosts.places import resolve_places
 from swarm.dropin.launcher.errors import SetupErrorHook
 from swarm.dropin.launcher.summary import JobTotals, describe_run
 from swarm.dropin.launcher.unreached import STARTS, watch_kernels, watch_processes, watch_starts
-from swarm.dropin.launcher.verdict import Verdict
 from swarm.dropin.loading import Reference, load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.placement import LAUNCH
 from swarm.dropin.process_pool import Pool
+from swarm.dropin.verdict import Verdict
 from swarm.errors import ConfigurationError
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_text, wrap_notice
@@ -132,9 +132,17 @@ def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> Verdict | Non
     hosts = []
     for (places, _), hub in HUBS.items():
         reports = hub.list_hosts(STARTING_WAIT_S if elapsed_s > _HUB_START_S else _BRIEF_WAIT_S)
-        hosts += reports or [HostReport(place.text) for place in places]
+        hosts += reports or [_recall_host(place.text) for place in places]
     arguments = [launch["renamed"].get(word, word) for word in sys.orig_argv[launch["first_argument"] :]]
     return Verdict(hosts=hosts, pools=POOLS, demand=DEMAND, options=launch["words"], arguments=arguments)
+
+
+def _recall_host(place: str) -> HostReport:
+    """Return what ``swarm hosts add`` has recorded about a place whose hub has not answered yet."""
+    for host in load("swarm.dropin.hosts.trust").read_added_hosts().values():
+        if host.place == place:
+            return HostReport(place, mode=host.mode, is_added=True)
+    return HostReport(place)
 
 
 def _replace_class(standard: Any, replacement: type) -> None:

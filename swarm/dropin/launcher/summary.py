@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from swarm.dropin.counts import Pools, Work
-from swarm.dropin.launcher.verdict import Verdict
+from swarm.dropin.verdict import Verdict
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 

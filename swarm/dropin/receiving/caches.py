@@ -9,7 +9,6 @@ import os
 import re
 import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.content.environment import HOME, TEMPORARY, EnvironmentReport, Kind
@@ -17,10 +16,9 @@ from swarm.content.layout import find_root
 from swarm.dropin import reasons
 from swarm.dropin.reasons import Obstacle
 from swarm.formatting import shell
-from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.terminal import escape_line
 from swarm.functions.unshared import SCRATCH_VARIABLE
-from swarm.privacy.files import is_cache_token
+from swarm.privacy.names import is_secret_path
 
 __all__: list[str] = []
 
@@ -58,8 +56,7 @@ def find_cache(report: EnvironmentReport | None) -> Cache | None:
         if kind not in (Kind.CACHE, Kind.PATH) or "\0" in name or ".." in name.split("/"):
             continue
         for path, cache in _list_candidates(name, is_hidden=kind == Kind.CACHE):
-            is_private = is_cache_token(Path(path)) or any(map(is_credential_name, Path(path).parts))
-            if not is_private and os.path.exists(path) and os.path.isdir(cache.directory):
+            if not is_secret_path(path) and os.path.exists(path) and os.path.isdir(cache.directory):
                 if _HUB_PATH.search(path):
                     cache.variables[_HUB_OFFLINE] = "1"
                 return cache

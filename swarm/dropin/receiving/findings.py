@@ -19,14 +19,13 @@ from swarm.code.installed import Provider
 from swarm.code.packing import Project
 from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, EnvironmentReport, Kind, Observation
 from swarm.content.layout import CACHE_NAME
+from swarm.content.locales import find_missed_locale
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.files.listing import WITHHELD_PATHS, is_shared
-from swarm.dropin.files.rules import check_paths
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
-from swarm.errors import ConfigurationError
-from swarm.formatting import shell
+from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.functions.identities import (
@@ -43,7 +42,7 @@ from swarm.pool.bundles import Bundle, read_environment
 from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
 from swarm.privacy.names import ENVIRONMENT
-from swarm.privacy.variables import is_login_variable
+from swarm.privacy.variables import is_login_variable, list_portable
 
 __all__: list[str] = []
 
@@ -72,6 +71,11 @@ class Verdict(NamedTuple):
 
     gaps: dict[int, Obstacle]
     providers: set[Provider]
+
+    @property
+    def has_only_earlier_refusal(self) -> bool:
+        """Whether only an earlier task has needed a private file, so that a new process can serve these calls."""
+        return self.gaps.keys() == {EARLIER_CALL} and self.gaps[EARLIER_CALL].kind is Kind.REFUSED
 
     def find_gap(self, index: float) -> Obstacle | None:
         """Return the gap that best explains a call's result."""
@@ -109,8 +113,8 @@ class Findings:
                 continue
             if call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call]):
                 verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
-        if path := _find_withheld(report, bundle.get_project(used)):
-            verdict.gaps.setdefault(0, _describe_withheld(reasons.WITHHELD_FILE, path))
+        if gap := _find_withheld(report, bundle.get_project(used)):
+            verdict.gaps.setdefault(0, gap)
         if report.is_partial:
             verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
         if _names_temporary_file(result.raw_record or b"", report):
@@ -146,29 +150,20 @@ def needs_host(report: EnvironmentReport) -> bool:
     return False
 
 
-def _find_withheld(report: EnvironmentReport, project: Project) -> Path | None:
-    """Return a path below the shared ones that calls have looked for, and that was not sent."""
+def _find_withheld(report: EnvironmentReport, project: Project) -> Obstacle | None:
+    """Return the gap for a path below the shared ones that calls have looked for, and that was not sent."""
     for path in map(Path, filter(None, map(WITHHELD_PATHS.get, report.read_files))):
         is_optional = is_dotenv(path) or is_cache_token(path) or any(map(CACHE_NAME.fullmatch, path.parts[-2:]))
         if project.layout is not None and not is_optional and not is_shared(project.layout, path):
-            return path
+            return describe_unshared(path, project.layout)
     return None
 
 
-def _describe_withheld(reason: Obstacle, path: Path, *details: str) -> Obstacle:
-    gap = reason.about(shell.quote(escape_line(show_path(path))), *details)
-    try:
-        check_paths([path])
-    except ConfigurationError:
-        return gap._replace(remedy="That cannot be shared. Read it in the program, and pass the values as arguments.")
-    return gap
-
-
-def _describe_certain(kind: str, name: str) -> Obstacle:
+def _describe_certain(kind: str, name: str, project: Project) -> Obstacle:
     if kind != Kind.REFUSED:
         return _CERTAIN_GAPS[kind].about(name)
     path, _, reason = name.partition(": ")
-    return _describe_withheld(reasons.PRIVATE_FILE, Path(os.path.expanduser(path)), reason)
+    return describe_refused(Path(os.path.expanduser(path)), reason, project.layout)
 
 
 def _rank(gap: Obstacle) -> tuple[bool, bool, bool]:
@@ -185,11 +180,19 @@ def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> O
     if kind == Kind.NETWORK:
         return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
     if kind in _CERTAIN_GAPS:
-        return _describe_certain(kind, escape_line(name))
+        return _describe_certain(kind, escape_line(name), project)
     if kind in _HOST_JUDGES:
         identity, _, path = name.partition(" ")
         return _HOST_JUDGES[kind](identity, path)
+    if locale := find_missed_locale(name):
+        return reasons.MISSING_LOCALE.about(escape_line(locale))
+    return _find_difference(kind, name, project, is_in_place=is_in_place)
+
+
+def _find_difference(kind: str, name: str, project: Project, *, is_in_place: bool) -> Obstacle | None:
     for difference in find_differences(kind, name, project):
+        if difference.kind is Kind.VARIABLE and difference.name not in list_portable(dict(os.environ)):
+            return reasons.describe_difference(*difference)._replace(needs_trust=False)
         if kind == Kind.PATTERN and name.endswith("/*") and "/" not in difference.name:
             return reasons.LISTED_DIRECTORY.about(escape_line(difference.name))
         # The variables of a dotenv file are sent or withheld one by one.

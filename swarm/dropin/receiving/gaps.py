@@ -42,6 +42,7 @@ from swarm.formatting.terminal import escape_line
 from swarm.functions.guest import NETWORK_REMEDY
 from swarm.functions.identities import identify_machine
 from swarm.functions.imports import find_spec
+from swarm.functions.stray_paths import STRAY_ATTRIBUTE
 from swarm.model import Reason, Status
 from swarm.pool.bundles import Bundle, read_environment
 from swarm.pool.routes import UNREADABLE
@@ -117,7 +118,7 @@ class Gaps:
                     self.router.keep_call(function, gap._replace(is_final=True))
                 return None
             self._taint(bundle, used)
-            if gap is None or self._repair(gap, result, bundle, used):
+            if gap is None or verdict.has_only_earlier_refusal or self._repair(gap, result, bundle, used):
                 return reasons.TAINTED
         return gap
 
@@ -240,6 +241,8 @@ def _find_in_error(error: BaseException) -> Obstacle | None:
     """Return a gap that an exception shows. A worker without the supervisor does not observe C libraries."""
     if is_unreturnable(error):
         return reasons.UNSAFE_RESULT.about(_describe(error))
+    if STRAY_ATTRIBUTE in vars(error):
+        return reasons.ABSOLUTE_PATH.about(_describe(error))
     if isinstance(error, ConfigurationError):  # the worker could not rebuild a global
         return reasons.WORKER_ERROR.about(_describe(error))._replace(kind="global", remedy=error.hint or "")
     if NETWORK_REMEDY in getattr(error, "__notes__", ()):

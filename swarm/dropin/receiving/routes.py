@@ -108,7 +108,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     gaps: Gaps | None = None
 
     def find_missed_variable(self, result: Result) -> str | None:
-        if not (self.variables.secret or self.variables.private):
+        if not (self.variables.secret or self.variables.private or self.variables.doubtful):
             return None
         report = read_environment(result)
         failure = "" if result.status is Status.COMPLETED else result.detail or ""

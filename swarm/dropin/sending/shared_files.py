@@ -27,7 +27,6 @@ from swarm.formatting.terminal import is_terminal
 from swarm.jobs.runner import Run
 from swarm.privacy.files import Decision, describe_decisions
 from swarm.privacy.known import list_secrets
-from swarm.privacy.names import CREDENTIALS, KEY
 
 __all__: list[str] = []
 
@@ -137,8 +136,6 @@ class FileUploader:
                 WITHHELD_PATHS[zlib.crc32(bytes(path))] = str(path)
         for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
             NOTICES.disclose(message)
-        if any(one.reason in (CREDENTIALS, KEY) and not one.is_sent for path, one in new.items() if path.is_file()):
-            NOTICES.disclose("To send such a file, name it by itself, as in: --read FILE")
 
 
 def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:

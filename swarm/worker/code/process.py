@@ -27,6 +27,7 @@ from swarm.content.calls import SentCode
 from swarm.content.environment import SYSTEM_PATH
 from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
+from swarm.content.locales import DEFAULT_LOCALE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
 from swarm.functions.children import import_functions, receive_functions
@@ -341,7 +342,7 @@ def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
         **list_loader_variables(),
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
         "PATH": ":".join((str(python.parent), *SYSTEM_PATH)),
-        "LANG": "C.UTF-8",
+        "LANG": DEFAULT_LOCALE,
         "USER": "swarm",
     }
 

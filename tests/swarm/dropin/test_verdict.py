@@ -6,15 +6,19 @@ import pytest
 
 from swarm.content.environment import Kind
 from swarm.dropin import reasons
-from swarm.dropin.counts import Pools
+from swarm.dropin.counts import OWN_WORK, POOLS, Pools
 from swarm.dropin.demand import Demand
 from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, Hub, State
-from swarm.dropin.launcher.verdict import Verdict
+from swarm.dropin.placement import Placement
+from swarm.dropin.pool_verdict import PoolVerdict
+from swarm.dropin.routing import Router
+from swarm.dropin.verdict import Verdict
 from swarm.pool.disclosures import Disclosures
 from swarm.pool.notices import Notices
 
 LAB1 = HostReport("lab1", State.JOINED, cores=8, workers=["a"])
 MISSING_FILE = reasons.describe_difference(Kind.PATH, "data/1.csv")
+FOR_ADMINISTRATOR = "For other systems, or to allow only the sandbox, see docs/reference/hosts.md."
 WAITING = "  swarm python --on lab1 --no-local main.py 'a b'"
 
 
@@ -47,7 +51,26 @@ def test_the_workers_of_a_place_count_together():
         (
             {"obstacles": [MISSING_FILE], "hosts": [LAB1._replace(is_added=True, mode=NO_SANDBOX)]},
             "data/1.csv",
-            f"Without a sandbox, calls cannot use absolute paths, even shared ones. {reasons.USE_RELATIVE_PATHS}",
+            FOR_ADMINISTRATOR,
+        ),
+        ({"hosts": [LAB1._replace(state=State.PREPARING, mode=NO_SANDBOX)]}, "The next run", FOR_ADMINISTRATOR),
+        (
+            {
+                "obstacles": [MISSING_FILE],
+                "hosts": [LAB1._replace(mode=NO_SANDBOX)],
+                "options": "--on lab1 --read=data",
+            },
+            "data/1.csv",
+            FOR_ADMINISTRATOR,
+        ),
+        ({"demand": Demand(served_s=9, peak_calls=2, processes=2)}, "its own option for processes to 8", WAITING),
+        ({"obstacles": [reasons.MISSING_PACKAGE.about("cupy")]}, "cupy", "No option changes that."),
+        ({"obstacles": [reasons.MANAGER]}, "a manager", "If a library has created the manager, workers cannot help."),
+        ({"obstacles": [reasons.DIFFERENT_RESULT.about(*"abc")]}, "sort the names", reasons.DIFFERENT_RESULT.remedy),
+        (
+            {"obstacles": [reasons.describe_difference(Kind.WRITTEN, "out/1")], "options": "--on lab1 --read ./out"},
+            "out/1",
+            "  swarm python --files out --on lab1 main.py 'a b'",
         ),
         ({"obstacles": [reasons.LOCK]}, "its pool uses a lock", reasons.LOCK.remedy),
         (
@@ -95,6 +118,21 @@ def test_a_host_that_has_made_way_for_added_ones_is_told_to_be_added():
     verdict = judge([LAB1, HostReport("lab2", workers=["b"], is_added=True)], calls={"b": 5})
     verdict.pools.needs_added_hosts = True
     assert verdict.describe_idle()[0].endswith("\n  swarm hosts add lab1")
+
+
+@pytest.mark.parametrize(("own_s", "results", "is_reported"), [(30, 0, True), (30, 1, False), (1, 0, False)])
+def test_a_notebooks_pool_names_a_host_that_has_not_helped_it(monkeypatch, caplog, own_s, results, is_reported):
+    monkeypatch.setattr(POOLS, "by_worker", collections.Counter(a=5))  # these are an earlier cell's
+    monkeypatch.setattr(POOLS, "obstacles", {})
+    router = Router(Placement.BOTH)
+    verdict = PoolVerdict(lambda: [LAB1], router)
+
+    router.record("f()", reasons.LOCK, is_explained=False)
+    monkeypatch.setattr(OWN_WORK, "took_s", OWN_WORK.took_s + own_s)
+    POOLS.by_worker["a"] += results
+    verdict.report()
+
+    assert ("lab1 ran no calls, because f() stayed here: its pool uses a lock." in caplog.text) is is_reported
 
 
 def test_an_added_host_is_not_told_to_be_added():

@@ -83,7 +83,7 @@ def test_added_hosts_inherit_neither_secrets_nor_the_settings_of_this_machine(tm
     monkeypatch.setenv("API_TOKEN", "k3Jx9QmZ7vTb2LwP")
     sent = {"SCALE": "2", "CFLAGS": "-O2 -g", "BASH_FUNC_by_key%%": "() { sort; }"}
     secret = {"API_TOKEN": "k3Jx9QmZ7vTb2LwP", "FLAGS": "-t k3Jx9QmZ7vTb2LwP", "SERVICE": "a8Fk2Lq9Zx7Vb3Nm1Rt5"}
-    local = dict.fromkeys(["PATH", "HOME", "LD_PRELOAD", "LC_ALL", "https_proxy", "TMUX_PANE", "CARD_PIN"], "1234")
+    local = dict.fromkeys(["PATH", "HOME", "LD_PRELOAD", "LOCPATH", "https_proxy", "TMUX_PANE", "CARD_PIN"], "1234")
 
     assert list_portable(sent | secret | local) == sent
 

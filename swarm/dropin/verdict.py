@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import collections
-from collections.abc import Iterable, Sequence
+import itertools
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
 import attrs
 
+from swarm.dropin import reasons
 from swarm.dropin.counts import Pools
 from swarm.dropin.demand import Demand
 from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, State
 from swarm.dropin.hosts.places import Place
-from swarm.dropin.reasons import USE_RELATIVE_PATHS
+from swarm.dropin.reasons import Obstacle
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names, number_of
 
 __all__: list[str] = []
 
 _PATH_FLAGS: Final = frozenset({"--read", "--files"})
+_SANDBOX_ADVICE: Final = (
+    "Without a sandbox, a host cannot run calls that use absolute paths, such as those from __file__ or abspath(). "
+    "No option changes that. Its administrator must allow user namespaces. On Ubuntu, this does so for all programs:\n"
+    "  sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0\n"
+    "For other systems, or to allow only the sandbox, see docs/reference/hosts.md."
+)
+_REFUSED_FILE_ADVICE: Final = (
+    "No option lets hosts return all such files. To let them help, write those in the program, outside the calls."
+)
 _CONTINUATION: Final = "The next run continues from there."
 _DELAYS: Final[dict[str, str]] = {
     State.CONNECTING: "the program ended before a worker had started.",
@@ -35,6 +47,7 @@ class Verdict:
     Attributes:
         hosts: The report of each worker. A place may have several.
         options: The words between ``swarm python`` and the program's ``arguments``.
+        arguments: They are empty if ``swarm python`` has not started the program.
     """
 
     hosts: Sequence[HostReport]
@@ -88,8 +101,9 @@ class Verdict:
             return "they need files, which only added hosts get."
         if self._is_obstructed(host):
             subject, obstacle = next(iter(self.pools.obstacles.values()))
-            ending = "" if "\n" in obstacle.cause else "."
-            return f"{subject.replace('The ', 'the ', 1)} stayed here: {obstacle.clause}{ending}"
+            clause = obstacle.headline if obstacle in self.pools.explained else obstacle.clause
+            ending = "" if "\n" in clause else "."
+            return f"{subject.replace('The ', 'the ', 1)} stayed here: {clause}{ending}"
         if self.demand.is_too_low and not self.count_calls():
             return self.demand.explain([one for one in self.hosts if not one.error])
         return _DELAYS.get(host.state, "they had all finished elsewhere before it returned a result.")
@@ -117,20 +131,65 @@ class Verdict:
         if self._needs_trust(first):
             command = shell.join(["swarm", "hosts", "add", *places])
             return f"To trust a host with your files, variables and results, run:\n  {command}"
-        if not self._is_obstructed(first):
-            return f"To wait, and send every call there, run:\n  {self._build_waiting_command(places)}"
-        return self._advise_on_obstacles(first)
+        if self._is_obstructed(first):
+            return self._advise_on_obstacles(first)
+        return self._advise_waiting(first, places)
+
+    def _advise_waiting(self, host: HostReport, places: Sequence[str]) -> str:
+        """Propose ``--no-local`` only with its condition, because a call that the host cannot serve then fails."""
+        if host.mode == NO_SANDBOX:
+            return _SANDBOX_ADVICE
+        if not self.arguments:
+            return ""
+        command = self._build_waiting_command(places)
+        if host.is_in_place or (host.is_added and not self._names_paths()):
+            return f"To wait, and send every call there, run:\n  {command}"
+        return f"If calls need no unshared files, you can wait, and send them all there:\n  {command}"
 
     def _advise_on_obstacles(self, host: HostReport) -> str:
         obstacles = [obstacle for _, obstacle in self.pools.obstacles.values()]
-        would_limit_paths = not self._names_paths() and self._list_missing_options() & _PATH_FLAGS
-        lacks_path = not _PATH_FLAGS.isdisjoint(obstacles[0].options)
-        if would_limit_paths and lacks_path and host.mode == NO_SANDBOX:  # it can fetch any relative path already
-            return f"Without a sandbox, calls cannot use absolute paths, even shared ones. {USE_RELATIVE_PATHS}"
-        if not obstacles[0].options or would_limit_paths:
-            return obstacles[0].remedy
-        added = [word for options in dict.fromkeys(one.options for one in obstacles) for word in options]
-        return f"To change that, run:\n  {self._build_command([*added, *self.options])}"
+        first = obstacles[0]
+        is_fetching = host.is_added and not self._names_paths()
+        if host.mode == NO_SANDBOX and self._is_for_absolute_path(first, is_fetching=is_fetching):
+            return _SANDBOX_ADVICE
+        if is_fetching and first.kind == reasons.REFUSED_FILE.kind and first.needs_trust:
+            return _REFUSED_FILE_ADVICE
+        if self.arguments and self._can_remove(first):
+            return self._advise_options(list(filter(self._can_remove, obstacles)))
+        return self._describe_remedy(first)
+
+    def _is_for_absolute_path(self, obstacle: Obstacle, *, is_fetching: bool) -> bool:
+        """Return whether a host without a sandbox has lacked a path that it could have had by a relative name."""
+        if obstacle.kind == reasons.ABSOLUTE_PATH.kind:
+            return True
+        lacks_path = not (_PATH_FLAGS.isdisjoint(obstacle.options) or obstacle.may_disclose)
+        return lacks_path and (is_fetching or self._has_options(obstacle))
+
+    def _advise_options(self, obstacles: Sequence[Obstacle]) -> str:
+        pairs = dict.fromkeys(pair for obstacle in obstacles for pair in _pair_options(obstacle.options))
+        written = {os.path.realpath(value) for flag, value in pairs if flag == "--files"}
+        words = [*(word for pair in pairs for word in pair), *self.options]
+        options = _omit_option(words, "--read", lambda path: os.path.realpath(path) in written)  # both are an error
+        command = self._build_command(options)
+        if any(obstacle.may_disclose for obstacle in obstacles):
+            return f"{reasons.DISCLOSURE_CONDITION}, run:\n  {command}"
+        return f"To change that, run:\n  {command}"
+
+    def _describe_remedy(self, obstacle: Obstacle) -> str:
+        if not obstacle.remedy and obstacle.kind != reasons.UNSENDABLE.kind:  # that one's cause has a hint
+            return "No option changes that."
+        return "See the notice above." if obstacle in self.pools.explained else obstacle.remedy
+
+    def _can_remove(self, obstacle: Obstacle) -> bool:
+        """Return whether an obstacle's options would help. Naming one path would take all others from an added host."""
+        if self._has_options(obstacle):
+            return False
+        return _PATH_FLAGS.isdisjoint(obstacle.options) or self._names_paths() or obstacle.may_disclose
+
+    def _has_options(self, obstacle: Obstacle) -> bool:
+        """Return whether the command already has all options that an obstacle asks for."""
+        words = [part for word in self.options for part in word.split("=", 1)]
+        return {*_pair_options(obstacle.options)} <= {*itertools.pairwise(words)}
 
     def _names_paths(self) -> bool:
         return any(word.partition("=")[0] in _PATH_FLAGS for word in self.options)
@@ -141,13 +200,29 @@ class Verdict:
     def _build_waiting_command(self, places: Iterable[str]) -> str:
         options = [word for place in places for word in ("--on", place)]
         options.append("--no-local")
-        words = iter(self.options)
-        for word in words:
-            if word == "--on":
-                next(words, None)
-            elif word.partition("=")[0] not in ("--on", "--no-local", "--with-local"):
-                options.append(word)
+        others = _omit_option(self.options, "--on", lambda _: True)
+        options += [word for word in others if word not in ("--no-local", "--with-local")]
         return self._build_command(options)
 
     def _build_command(self, options: Sequence[str]) -> str:
         return shell.join(["swarm", "python", *options, *self.arguments])
+
+
+def _pair_options(options: Sequence[str]) -> Iterator[tuple[str, str]]:
+    return zip(options[::2], options[1::2], strict=True)
+
+
+def _omit_option(options: Iterable[str], flag: str, is_omitted: Callable[[str], bool]) -> list[str]:
+    """Return a command's options without some values of one."""
+    kept = []
+    words = iter(options)
+    for word in words:
+        name, separator, value = word.partition("=")
+        if name != flag:
+            kept.append(word)
+            continue
+        if not separator:
+            value = next(words, "")
+        if not is_omitted(value):
+            kept += [flag, value]
+    return kept

@@ -1,0 +1,97 @@
+"""The advice for a call that needs a file which was withheld. It never proposes to send a key or a password store."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from swarm.content.layout import Layout
+from swarm.dropin import reasons
+from swarm.dropin.files.offer import build_offer
+from swarm.dropin.files.returned_paths import check_returned
+from swarm.dropin.files.rules import check_paths
+from swarm.dropin.reasons import Obstacle
+from swarm.errors import ConfigurationError
+from swarm.formatting import shell
+from swarm.formatting.paths import show_path
+from swarm.formatting.terminal import escape_line
+from swarm.pool.notices import PRIVATE_REMEDY
+from swarm.privacy.files import decide_file
+from swarm.privacy.names import CREDENTIALS, KEY, OWN_KEY, check_directory, check_private, is_secret_path
+
+__all__: list[str] = []
+
+#: Nobody should be told to send a directory with more files than this for the sake of one.
+_MAX_EXAMINED: Final = 10_000
+
+
+def describe_unshared(path: Path, layout: Layout) -> Obstacle:
+    """Return the gap for a file below the paths of ``--read`` and ``--files``."""
+    gap = reasons.WITHHELD_FILE.about(_show(path))
+    if not _may_send(path) or _has_key(path):
+        return gap._replace(remedy=PRIVATE_REMEDY)
+    return _add_options(gap, ["--read" if layout.is_read_only(str(path)) else "--files", show_path(path)])
+
+
+def describe_refused(path: Path, reason: str, layout: Layout | None) -> Obstacle:
+    """Return the gap for a file that an added host has asked for.
+
+    Naming that file limits the run to the named paths, so the options name the program's directories too.
+    """
+    gap = reasons.PRIVATE_FILE.about(_show(path), reason)
+    if layout is None or reason in (CREDENTIALS, KEY, OWN_KEY) or not _may_send(path):
+        return gap._replace(remedy=PRIVATE_REMEDY)
+    roots = build_offer(layout.directory).paths
+    if check_returned(str(path), str(path), is_from_call=False):  # with the options, no call could change source files
+        return gap._replace(remedy="Calls that do not need such a file still get help.")
+    if not all(map(_may_send_tree, roots)):
+        return gap
+    paths = dict.fromkeys(map(show_path, (*roots, str(path))))
+    return _add_options(gap, [word for one in paths for word in ("--files", one)])
+
+
+def _show(path: Path) -> str:
+    return shell.quote(escape_line(show_path(path)))
+
+
+def _add_options(gap: Obstacle, options: list[str]) -> Obstacle:
+    remedy = f"{reasons.DISCLOSURE_CONDITION}, add:\n  {shell.join(options)}"
+    return gap._replace(remedy=remedy, options=tuple(options), may_disclose=True)
+
+
+def _may_send(path: Path) -> bool:
+    """Judge a path by its names. Closing a file would release the program's locks on it, so none is read."""
+    try:
+        check_paths([path])
+    except ConfigurationError:
+        return False
+    return not any(map(is_secret_path, (str(path), os.path.realpath(path))))
+
+
+def _has_key(path: Path) -> bool:
+    """Return whether a shared path has stayed for its content, which the pool has therefore read before."""
+    if check_directory(str(path)):
+        return True
+    with contextlib.suppress(OSError):
+        return not check_private(path.name) and path.is_file() and not decide_file(path, {}).is_sent
+    return False
+
+
+@functools.cache
+def _may_send_tree(root: str) -> bool:
+    """Return False if sharing a path would send a password store, which gets only a warning there."""
+    if Path.home().is_relative_to(root) or not _may_send(Path(root)):
+        return False
+    files = list(itertools.islice(_iter_shared(root), _MAX_EXAMINED + 1))
+    return len(files) <= _MAX_EXAMINED and not any(map(is_secret_path, files))
+
+
+def _iter_shared(root: str) -> Iterator[str]:
+    for parent, directories, names in os.walk(root):
+        directories[:] = [one for one in directories if not (check_private(one) or check_directory(f"{parent}/{one}"))]
+        yield from (f"{parent}/{name}" for name in names if not check_private(name))

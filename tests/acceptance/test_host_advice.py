@@ -1,0 +1,147 @@
+"""What added hosts inherit, and the verdict's advice. The tests run the commands that it prints."""
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from harness.lab_hosts import open_lab
+from harness.lab_hosts.caller import Caller
+from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import command
+from swarm.process.xdg import locate_xdg_home
+from tests import invented_secrets
+
+pytestmark = pytest.mark.xdist_group("host_advice")
+
+#: Both machines have the first locale, and only the caller has the second.
+COMMON_LOCALE = "en_US.UTF-8"
+OWN_LOCALE = "en_ZZ.UTF-8"
+BUILD = "9f86d081884c7d659a2feaa0c55ad015"
+FILES = {".scale": "2", ".git/HEAD": "main", "example.py": '"""Log in with passwd="geheim$parole"."""\n', "out/a": ""}
+
+
+def run(caller, line, **variables):
+    """Run a command line of ``swarm``, as a user would paste it."""
+    program, *words = shlex.split(line)
+    options = {"cwd": caller.directory, "env": os.environ | caller.variables | variables, "timeout": TEST_TIMEOUT_S}
+    done = subprocess.run([*command(program), *words], capture_output=True, text=True, check=False, **options)
+    print(f"$ {line}\n{done.stderr}")
+    assert done.returncode == 0
+    return done
+
+
+def read_advice(done):
+    return done.stderr.splitlines()[-1].strip()
+
+
+def read_prose(done):
+    return " ".join(done.stderr.split())
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    with open_lab(tmp_path_factory.mktemp("lab")) as lab:
+        yield lab
+
+
+@pytest.fixture(scope="module")
+def caller(lab, tmp_path_factory):
+    """Return a user who has added the host ``box``, as a first run has advised."""
+    directory = tmp_path_factory.mktemp("advice")
+    host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
+    subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", directory / COMMON_LOCALE], check=True)
+    shutil.copytree(directory / COMMON_LOCALE, host.path(f"/usr/lib/locale/{COMMON_LOCALE}"))
+    (directory / OWN_LOCALE).symlink_to(COMMON_LOCALE)
+    caller = Caller(directory, {**lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
+    shutil.copytree(Path(__file__).parent / "programs/advice", caller.directory, dirs_exist_ok=True)
+    write_files(caller.directory, FILES)
+
+    advice = read_advice(run(caller, "swarm python --on box paced.py read"))
+    assert advice == "swarm hosts add box"
+    run(caller, f"{advice} --yes")
+    return caller
+
+
+def test_a_host_that_is_awaited_gets_the_locale_and_no_secret(lab, caller, tmp_path):
+    write_files(tmp_path / "documents", {**invented_secrets.FILES, "login": "sunflower\n", "notes.txt": "tea\n"})
+    (tmp_path / "documents/login").chmod(0o600)
+    write_files(tmp_path, {"bin/ssh": f'#!/bin/bash\nexec {lab.directory}/bin/ssh "$@" < <(tee -a {tmp_path}/sent)\n'})
+    (tmp_path / "bin/ssh").chmod(0o755)
+    variables = {**invented_secrets.VARIABLES, "REGION": "eu-west-1", "LANG": COMMON_LOCALE, "HOME": str(tmp_path)}
+    variables.update(PATH=f"{tmp_path}/bin:{caller.variables['PATH']}", XDG_CACHE_HOME=str(locate_xdg_home("cache")))
+
+    advice = read_advice(run(caller, "swarm python --on box inherit.py", **variables))
+    done = run(caller, advice, **variables)
+
+    assert "1 call ran on box." in done.stderr
+    sent = (tmp_path / "sent").read_bytes()
+    assert b"eu-west-1" in sent
+    assert [name for name, value in invented_secrets.VARIABLES.items() if value.encode() in sent] == []
+    found = json.loads(done.stdout)
+    assert (found["order"], found["files"]) == (["apple", "Banana"], ["notes.txt"])
+    assert {"REGION", *invented_secrets.VARIABLES}.intersection(found["variables"]) == {"REGION"}
+    assert "DIRENV_DIFF" in done.stderr
+    assert "--read" not in done.stderr
+    assert "--files" not in done.stderr
+
+    listing = run(caller, "swarm python --dry-run --on box inherit.py", **variables).stdout
+    going, staying = listing.split("Secrets stay here")
+    assert "REGION" in going
+    assert "DIRENV_DIFF" in staying
+    assert "DIRENV_DIFF" not in going
+
+
+def test_one_command_supplies_a_variable_a_withheld_file_and_the_network(caller):
+    values = [f"variable {BUILD}", "hidden 2", "network connected"]
+
+    first = run(caller, "swarm python --on box paced.py variable hidden network sort", LANG=OWN_LOCALE)
+    assert first.stdout.splitlines() == [f"{value} stayed" for value in (*values, "sort apple")]
+    assert f"it uses the locale {OWN_LOCALE}, which its host lacks" in read_prose(first)
+    assert "LC_ALL=C.UTF-8" in first.stderr
+
+    second = run(caller, read_advice(first), LANG=OWN_LOCALE, LC_ALL="C.UTF-8")
+    assert second.stdout.splitlines() == [f"{value} helped" for value in (*values, "sort Banana")]
+
+
+def test_one_command_corrects_the_named_paths(caller):
+    first = run(caller, "swarm python --on box --read data/00.txt paced.py read write")
+    assert first.stdout.splitlines() == ["read line 1 stayed", "write 3 stayed"]
+
+    assert run(caller, read_advice(first)).stdout.splitlines() == ["read line 1 helped", "write 3 helped"]
+
+
+def test_calls_that_need_neither_a_withheld_file_nor_a_missing_locale_get_help(caller):
+    done = run(caller, "swarm python --on box paced.py mostly_public compress", LANG=OWN_LOCALE)
+
+    assert done.stdout.splitlines() == ["mostly_public True helped", "compress 20 helped"]
+    assert "example.py: it has a value for passwd" in done.stderr
+    assert "--files" not in done.stderr
+
+
+def test_a_run_says_when_no_command_can_help(caller):
+    done = run(caller, "swarm python --on box paced.py link git")
+
+    assert done.stdout.splitlines() == ["link None stayed", "git main stayed"]
+    assert "No option lets hosts return all such files" in read_prose(done)
+    assert "That stays private." in done.stderr
+    assert "--read" not in done.stderr
+    assert done.stderr.count("out/link") == 1
+
+
+def test_without_user_namespaces_the_advice_is_for_the_administrator(lab, caller):
+    lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
+    caller.add_host("strict")
+
+    early = run(caller, "swarm python --on strict -c 'import multiprocessing as m; m.Pool(2).apply(abs, [1])'")
+    refused = run(caller, "swarm python --on strict paced.py absolute")
+
+    assert refused.stdout == "absolute line 1 stayed\n"
+    for done in (early, refused):
+        assert "sudo sysctl" in done.stderr
+        assert "--no-local" not in done.stderr
