@@ -49,6 +49,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         remedy,
         "sharing.append() runs on this machine, because its pool uses a manager.",
         remedy,
+        "If a library has created the manager, workers cannot help.",
     ]
 
 
