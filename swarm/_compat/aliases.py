@@ -157,6 +157,7 @@ MOVED: Final = {
     "swarm.dropin.lanes.shipment": "swarm.dropin.job.shipment",
     "swarm.dropin.lanes.stragglers": "swarm.dropin.job.stragglers",
     "swarm.dropin.lanes.tasks": "swarm.dropin.job.shipment",
+    "swarm.dropin.launcher.verdict": "swarm.dropin.verdict",
     "swarm.dropin.pickles.copies": "swarm.dropin.pickles.parts",
     "swarm.dropin.pickles.keeper": "swarm.dropin.forks",
     "swarm.dropin.launcher.budget": "swarm.dropin.launcher.broker",
