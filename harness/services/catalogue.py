@@ -54,6 +54,7 @@ SERVICES: Final = {
     "git": Service("Git", {"git": "git"}),
     "hardhat": Service("a Hardhat chain, or its npm packages", installer="scripts/contract/setup"),
     "kubo": Service("a Kubo daemon", installer="scripts/dev/kubo"),
+    "locales": Service("the sources of locales", {"locale-gen": "locales"}),
     "netns": Service(
         "network, mount or process namespaces",
         {"ip": "iproute2", "nft": "nftables", "unshare": "util-linux"},

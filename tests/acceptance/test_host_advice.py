@@ -17,7 +17,7 @@ from harness.scene import command
 from swarm.process.xdg import locate_xdg_home
 from tests import invented_secrets
 
-pytestmark = pytest.mark.xdist_group("host_advice")
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("host_advice")]
 
 #: Both machines have the first locale, and only the caller has the second.
 COMMON_LOCALE = "en_US.UTF-8"
@@ -45,7 +45,7 @@ def read_prose(done):
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory):
+def lab(tmp_path_factory, needs_locales, needs_netns, needs_sandbox, needs_sshd):
     with open_lab(tmp_path_factory.mktemp("lab")) as lab:
         yield lab
 

@@ -29,6 +29,7 @@ def test_an_option_for_programs_names_its_command():
     assert "swarm python --on" in run(*command("swarm"), "--on", "lab1", "count.py").stderr
 
 
+@pytest.mark.slow
 def test_a_failure_to_add_a_host_names_no_option_of_another_command():
     errors = run(*command("swarm"), "hosts", "add", "--yes", "env false").stderr
     assert "env false: failed" in errors
@@ -44,6 +45,7 @@ def test_an_interrupted_start_prints_nothing(tmp_path):
     assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "", "")
 
 
+@pytest.mark.slow
 def test_a_calls_traceback_begins_in_its_function():
     program = "import multiprocessing\ndef divide(x): 1 / x\nmultiprocessing.Pool(2).map(divide, [0])"
     errors = run(*command("swarm"), "python", "--local", "-c", program).stderr
