@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from harness.lab_hosts import open_lab
-from harness.lab_hosts.caller import Caller
+from harness.lab_hosts.caller import add_host, create_caller
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import command
@@ -58,7 +58,7 @@ def caller(lab, tmp_path_factory):
     subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", directory / COMMON_LOCALE], check=True)
     shutil.copytree(directory / COMMON_LOCALE, host.path(f"/usr/lib/locale/{COMMON_LOCALE}"))
     (directory / OWN_LOCALE).symlink_to(COMMON_LOCALE)
-    caller = Caller(directory, {**lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
+    caller = create_caller(directory, {**lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
     shutil.copytree(Path(__file__).parent / "programs/advice", caller.directory, dirs_exist_ok=True)
     write_files(caller.directory, FILES)
 
@@ -136,7 +136,7 @@ def test_a_run_says_when_no_command_can_help(caller):
 
 def test_without_user_namespaces_the_advice_is_for_the_administrator(lab, caller):
     lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
-    caller.add_host("strict")
+    add_host(caller, "strict")
 
     early = run(caller, "swarm python --on strict -c 'import multiprocessing as m; m.Pool(2).apply(abs, [1])'")
     refused = run(caller, "swarm python --on strict paced.py absolute")
